@@ -14,8 +14,8 @@ use futures_timer::Delay;
 
 use crate::api::client::Client;
 use crate::api::engine_control::EngineControl;
-use crate::catalog::now_us;
-use crate::lifecycle::scrub_record::{ScrubProgress, ScrubReport, ScrubStatus};
+use crate::catalog::{PartitionIncarnation, now_us};
+use crate::lifecycle::scrub_record::{ScrubPosition, ScrubProgress, ScrubReport, ScrubStatus};
 
 const IDLE_AND_RETRY_DELAY: Duration = Duration::from_millis(250);
 const SAVE_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -94,7 +94,7 @@ impl Scrubber {
             let is_stopped = block_on(or(async { stopped.await.is_err() }, async {
                 worker.run_until_engine_closes().await.is_some()
             }));
-            if is_stopped && worker.progress.resume_partition_and_offset.is_some() {
+            if is_stopped && worker.progress.resume_at.is_some() {
                 worker.save_progress();
             }
         })?;
@@ -153,7 +153,7 @@ impl Drop for Scrubber {
 impl EngineControl {
     /// Returns the partitions and their incarnations, sorted by id. Partitions that were never used
     /// are left out, because a request would create their directories.
-    pub(crate) fn incarnations_of_ever_used_partitions(&self) -> Vec<(PartitionId, u64)> {
+    pub(crate) fn incarnations_of_ever_used_partitions(&self) -> Vec<PartitionIncarnation> {
         let model = self.catalog.model();
         let all = model.partitions_by_incarnation().into_iter();
         let mut all: Vec<_> = all
@@ -166,7 +166,9 @@ impl EngineControl {
             !is_directory_pending || self.reconciler.dir().partition_dir(*id).exists()
         });
         sort::ascending(&mut all);
-        all.into_iter().map(|(id, incarnation, _)| (id, incarnation)).collect()
+        all.into_iter()
+            .map(|(id, incarnation, _)| PartitionIncarnation { id, incarnation })
+            .collect()
     }
 
     /// Whether the partition was deleted or purged. The catalog records a deletion before the
@@ -202,12 +204,12 @@ impl ScrubWorker {
     async fn run_until_engine_closes(&mut self) -> Option<()> {
         loop {
             let age = Duration::from_micros(now_us().abs_diff(self.progress.last_pass_began_us));
-            let is_due = self.progress.resume_partition_and_offset.is_none()
+            let is_due = self.progress.resume_at.is_none()
                 && self.options.every.is_some_and(|every| age >= every);
             if self.try_receive_scrub_requests() || is_due {
                 self.restart_pass();
             }
-            if let Some(from) = self.progress.resume_partition_and_offset {
+            if let Some(from) = self.progress.resume_at {
                 self.run_pass(from).await?;
             }
             Delay::new(IDLE_AND_RETRY_DELAY).await;
@@ -223,28 +225,25 @@ impl ScrubWorker {
 
     fn restart_pass(&mut self) {
         self.bytes_read_in_pass.store(0, Ordering::Relaxed);
-        let (resume_at, report) = (Some((PartitionId::new(0, 0, 0), 0)), ScrubReport::default());
-        self.progress = ScrubProgress {
-            last_pass_began_us: now_us(),
-            resume_partition_and_offset: resume_at,
-            report,
-            ..self.progress
-        };
+        let resume_at = Some(ScrubPosition { id: PartitionId::new(0, 0, 0), offset: 0 });
+        let report = ScrubReport::default();
+        self.progress =
+            ScrubProgress { last_pass_began_us: now_us(), resume_at, report, ..self.progress };
     }
 
-    async fn run_pass(&mut self, (first, offset): (PartitionId, u64)) -> Option<()> {
+    async fn run_pass(&mut self, from: ScrubPosition) -> Option<()> {
         self.control.events.log_scrub_started(self.progress.report != ScrubReport::default());
         self.publish_status(&Scrubbed::default());
         let mut last_saved: Option<Instant> = None;
-        for (id, incarnation) in self
+        for PartitionIncarnation { id, incarnation } in self
             .control
             .incarnations_of_ever_used_partitions()
             .into_iter()
-            .filter(|it| it.0 >= first)
+            .filter(|it| it.id >= from.id)
         {
-            let mut next = Some(if id == first { offset } else { 0 });
+            let mut next = Some(if id == from.id { from.offset } else { 0 });
             while let Some(offset) = next {
-                self.progress.resume_partition_and_offset = Some((id, offset));
+                self.progress.resume_at = Some(ScrubPosition { id, offset });
                 let step = self.scrub_segment(id, incarnation, offset).await?;
                 if last_saved.is_none_or(|at| at.elapsed() >= SAVE_PROGRESS_INTERVAL) {
                     self.save_progress();
@@ -259,8 +258,7 @@ impl ScrubWorker {
                 next = step.next;
             }
         }
-        (self.progress.resume_partition_and_offset, self.progress.last_pass_completed_us) =
-            (None, now_us());
+        (self.progress.resume_at, self.progress.last_pass_completed_us) = (None, now_us());
         self.save_progress();
         self.publish_status(&Scrubbed::default());
         let report @ ScrubReport { bytes, damaged, repaired, unchecked } = self.progress.report;
@@ -301,10 +299,8 @@ impl ScrubWorker {
 
     fn publish_status(&self, step: &Scrubbed) {
         if let Some(status) = &mut *self.control.scrub_status() {
-            (status.is_running, status.completed_us) = (
-                self.progress.resume_partition_and_offset.is_some(),
-                self.progress.last_pass_completed_us,
-            );
+            (status.is_running, status.completed_us) =
+                (self.progress.resume_at.is_some(), self.progress.last_pass_completed_us);
             status.total.add(step);
         }
     }

@@ -47,14 +47,21 @@ pub struct ScrubStatus {
     pub total: ScrubReport,
 }
 
+/// A position in a pass, which visits the partitions in the order of their ids.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ScrubPosition {
+    pub(crate) id: PartitionId,
+    pub(crate) offset: u64,
+}
+
 /// The scrubber's progress, as stored on disk.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ScrubProgress {
     /// When the last pass began, or scrubbing was first enabled.
     pub(crate) last_pass_began_us: u64,
     pub(crate) last_pass_completed_us: u64,
-    /// The partition and offset at which the pass continues; `None` between passes.
-    pub(crate) resume_partition_and_offset: Option<(PartitionId, u64)>,
+    /// Where the pass continues; `None` between passes.
+    pub(crate) resume_at: Option<ScrubPosition>,
     pub(crate) report: ScrubReport,
 }
 
@@ -75,14 +82,15 @@ impl ScrubProgress {
         let resume_at = match *resume_at {
             [] => None,
             [stream, topic, partition, offset] => {
-                Some((PartitionId::new(stream as u32, topic as u32, partition as u32), offset))
+                let id = PartitionId::new(stream as u32, topic as u32, partition as u32);
+                Some(ScrubPosition { id, offset })
             }
             _ => return None,
         };
         Some(ScrubProgress {
             last_pass_began_us: began_us,
             last_pass_completed_us: completed_us,
-            resume_partition_and_offset: resume_at,
+            resume_at,
             report: ScrubReport { bytes, damaged, repaired, unchecked },
         })
     }
@@ -92,12 +100,14 @@ impl ScrubProgress {
         let ScrubProgress {
             last_pass_began_us: began_us,
             last_pass_completed_us: completed_us,
-            resume_partition_and_offset: resume_at,
+            resume_at,
             report,
         } = self;
         let ScrubReport { bytes, damaged, repaired, unchecked } = report;
         let resume_at = resume_at
-            .map(|(id, at)| format!(" {} {} {} {at}", id.stream, id.topic, id.partition))
+            .map(|ScrubPosition { id, offset }| {
+                format!(" {} {} {} {offset}", id.stream, id.topic, id.partition)
+            })
             .unwrap_or_default();
         let line = format!(
             "{FORMAT_PREFIX}{began_us} {completed_us} {bytes} {damaged} {repaired} {unchecked}{resume_at}\n"

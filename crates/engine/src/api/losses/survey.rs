@@ -18,7 +18,7 @@ use futures_timer::Delay;
 
 use super::{Loss, LossId, LossState};
 use crate::api::client::Client;
-use crate::catalog::now_us;
+use crate::catalog::{PartitionIncarnation, now_us};
 use crate::data_dir::{DataDir, PartitionDirContents, list_dir};
 use crate::lifecycle::operator_decision::OperatorDecisionMarker;
 use crate::lifecycle::tier::bucket_check::{BucketCheckError, block_on_until};
@@ -88,7 +88,7 @@ impl<'a> LossSurvey<'a> {
             losses.extend(
                 partitions
                     .into_iter()
-                    .map(|(id, _)| unverified_loss(id, &BucketCheckError::TimedOut)),
+                    .map(|it| unverified_loss(it.id, &BucketCheckError::TimedOut)),
             );
             return Ok(losses);
         }
@@ -96,9 +96,14 @@ impl<'a> LossSurvey<'a> {
         while losses.len() < LISTED_LOSSES_MAX {
             let next = waiting.by_ref().take(CONCURRENT_PARTITION_SCANS - sent.len());
             sent.extend(next.map(|it| {
-                (it, self.send_if_before_deadline(|| self.shard_client.losses(it.0, query.clone())))
+                (
+                    it,
+                    self.send_if_before_deadline(|| self.shard_client.losses(it.id, query.clone())),
+                )
             }));
-            let Some(((id, incarnation), call)) = sent.pop_front() else { break };
+            let Some((PartitionIncarnation { id, incarnation }, call)) = sent.pop_front() else {
+                break;
+            };
             let response =
                 self.wait_retrying_on_busy(call, || self.shard_client.losses(id, query.clone()));
             let found = self.partition_losses(id, response);

@@ -12,7 +12,7 @@ use corelog_shard::{Client, PartitionId};
 use corelog_storage::Snapshot;
 
 use super::progress::ProgressCounters;
-use super::remote::{PartitionDownload, bucket_only_messages_and_bytes};
+use super::remote::{PartitionDownload, bucket_only_size};
 use super::{BackupError, BackupReport, BackupSettings, await_snapshot};
 use crate::catalog::PartitionEntry;
 use crate::data_dir::sync_dir;
@@ -52,7 +52,7 @@ pub(super) struct PartitionBackup<'a> {
 /// Estimates the bytes that the backup of `snapshot` links, copies and downloads.
 pub(super) fn bytes_to_save(snapshot: &Snapshot, settings: &BackupSettings) -> u64 {
     let sealed = snapshot.sealed().iter().filter_map(|it| snapshot.sealed_extent(*it));
-    let evicted = settings.is_self_contained.then(|| bucket_only_messages_and_bytes(snapshot).1);
+    let evicted = settings.is_self_contained.then(|| bucket_only_size(snapshot).bytes);
     sealed.map(|(_, len)| len).chain(evicted).sum::<u64>() + snapshot.end().position
 }
 
@@ -118,9 +118,9 @@ impl PartitionBackup<'_> {
             write_new_file(&self.to.join(name), &bytes)?;
         }
         sync_dir(self.to)?;
-        let (messages, bytes) = bucket_only_messages_and_bytes(snapshot);
-        report.omitted_messages += messages;
-        report.omitted_bytes += bytes;
+        let omitted = bucket_only_size(snapshot);
+        report.omitted_messages += omitted.messages;
+        report.omitted_bytes += omitted.bytes;
         report.linked_bytes += copier.hard_linked_bytes;
         report.copied_bytes += copier.copied_bytes;
         Ok(damaged)

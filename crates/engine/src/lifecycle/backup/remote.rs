@@ -34,13 +34,21 @@ const BYTES_PER_SYNC: u64 = 16 << 20;
 /// How often to check whether the backup was cancelled, while waiting for the object store.
 const CANCELLATION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns the number of messages of `snapshot` that are only in the bucket, and their size in
-/// bytes as far as it is known.
-pub(super) fn bucket_only_messages_and_bytes(snapshot: &Snapshot) -> (u64, u64) {
+/// The size of the part of a snapshot that is only in the bucket.
+pub(super) struct BucketOnlySize {
+    pub(super) messages: u64,
+    /// As far as it is known.
+    pub(super) bytes: u64,
+}
+
+pub(super) fn bucket_only_size(snapshot: &Snapshot) -> BucketOnlySize {
     let omitted = snapshot.omitted();
     let whole_objects = published_segments(snapshot, snapshot.remote())
         .filter(|object| omitted.iter().any(|it| it.start <= object.base && object.end <= it.end));
-    (omitted.iter().map(|it| it.end - it.start).sum(), whole_objects.map(|it| it.bytes).sum())
+    BucketOnlySize {
+        messages: omitted.iter().map(|it| it.end - it.start).sum(),
+        bytes: whole_objects.map(|it| it.bytes).sum(),
+    }
 }
 
 /// Returns the end offset of the prefix of `segment` that no local file holds, if there is such a
