@@ -101,6 +101,10 @@ fn select_cases(selection: &str, seed: u64) -> Vec<DamageCase> {
             pairs.truncate(count - singles.len());
             pairs.extend(regressions);
         }
+        (name, _) if singles.iter().any(|case| case.involves(name)) => {
+            singles.retain(|case| case.involves(name));
+            pairs.retain(|case| case.involves(name));
+        }
         (names, _) => {
             let parse =
                 |name| DamageCase::parse(name).unwrap_or_else(|| panic!("no case {name:?}"));

@@ -6,17 +6,20 @@ use std::path::{Path, PathBuf};
 
 use corelog_format::checksum::xxh3;
 
-use super::snapshot::{DirSnapshot, base_offset_from_file_name};
+use super::snapshot::{DirSnapshot, FileContent, base_offset_from_file_name};
 use super::specimen::{PARTITION_TO_DAMAGE, UndamagedNodeFixture};
 use DamageTargetLocation::{
     BucketSegmentObject, InBucketPartitionDir, InLocalPartitionDir, InNodeRoot,
 };
-use FileDamage::{Flipped, Lost, Older, Truncated};
+use FileDamage::{Emptied, Flipped, Lost, Older, Truncated};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum FileDamage {
     Lost,
+    /// Truncated before a random byte that is in use.
     Truncated,
+    /// Truncated to zero bytes.
+    Emptied,
     Flipped,
     Older,
 }
@@ -42,8 +45,8 @@ enum DamageTargetLocation {
 }
 
 const MODES: [BrokerMode; 3] = [BrokerMode::Plain, BrokerMode::Evicting, BrokerMode::Journal];
-const MUTABLE_FILE_DAMAGES: &[FileDamage] = &[Lost, Truncated, Flipped, Older];
-const IMMUTABLE_FILE_DAMAGES: &[FileDamage] = &[Lost, Truncated, Flipped];
+const MUTABLE_FILE_DAMAGES: &[FileDamage] = &[Lost, Truncated, Emptied, Flipped, Older];
+const IMMUTABLE_FILE_DAMAGES: &[FileDamage] = &[Lost, Truncated, Emptied, Flipped];
 const DIRECTORY_DAMAGES: &[FileDamage] = &[Lost, Older];
 
 /// The files and directories to damage. A directory precedes its contents, so that a pair of faults
@@ -64,7 +67,11 @@ const DAMAGE_TARGETS: &[(&str, DamageTargetLocation, &[FileDamage])] = &[
     ("offsets", InLocalPartitionDir("consumer_offsets"), MUTABLE_FILE_DAMAGES),
     ("sealed-log", InLocalPartitionDir("00000000000000000006.log"), MUTABLE_FILE_DAMAGES),
     ("sealed-index", InLocalPartitionDir("00000000000000000006.index"), IMMUTABLE_FILE_DAMAGES),
-    ("last-sealed-log", InLocalPartitionDir("00000000000000000009.log"), &[Lost, Truncated]),
+    (
+        "last-sealed-log",
+        InLocalPartitionDir("00000000000000000009.log"),
+        &[Lost, Truncated, Emptied],
+    ),
     ("active-log", InLocalPartitionDir("00000000000000000012.log"), MUTABLE_FILE_DAMAGES),
     ("active-index", InLocalPartitionDir("00000000000000000012.index"), IMMUTABLE_FILE_DAMAGES),
     ("bucket", InNodeRoot("bucket"), DIRECTORY_DAMAGES),
@@ -151,6 +158,7 @@ impl InjectedFileFault {
                     specimen.earlier_snapshots.iter().map(|older| older.subtree(&path));
                 files.replace_subtree(&path, versions.find(|older| !older.0.is_empty()).unwrap());
             }
+            Emptied => *files.0.get_mut(&path).unwrap() = FileContent::default(),
             Truncated | Flipped => {
                 let mut rng = fastrand::Rng::with_seed(seed ^ xxh3(self.to_string().as_bytes()));
                 let file = files.0.get_mut(&path).unwrap();
@@ -200,6 +208,11 @@ impl DamageCase {
             }
         }
         cases
+    }
+
+    /// Whether a fault has the target or the damage `name`, such as `users` or `emptied`.
+    pub(crate) fn involves(&self, name: &str) -> bool {
+        self.faults.iter().any(|fault| fault.to_string().split('.').any(|part| part == name))
     }
 
     /// The inverse of `to_string`.

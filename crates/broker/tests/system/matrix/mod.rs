@@ -3,7 +3,7 @@
 //!
 //! | Variable | Meaning |
 //! | --- | --- |
-//! | `CORELOG_MATRIX` | `all`, `singles`, `pairs`, a sample size, or case names separated by commas |
+//! | `CORELOG_MATRIX` | `all`, `singles`, `pairs`, a sample size, one target or damage (`users`, `emptied`), or case names separated by commas |
 //! | `CORELOG_MATRIX_SEED` | Selects the sample, the damaged bytes and the mode of each pair |
 //! | `CORELOG_MATRIX_JOBS` | Cases that run at once |
 //! | `CORELOG_MATRIX_DIR` | Where the nodes and the transcripts of failed cases are stored |

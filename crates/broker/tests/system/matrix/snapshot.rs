@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 /// A file's content, without the preallocated blocks of zeros at its end.
-#[derive(Clone, PartialEq)]
+#[derive(Clone, Default, PartialEq)]
 pub(crate) struct FileContent {
     pub(crate) bytes: Vec<u8>,
     pub(crate) len_with_trailing_zeros: u64,

@@ -89,12 +89,13 @@ fn try_damage_then_await_recovery(
         "  damaged; byte {position:?} of {:?}",
         path.metadata().map(|it| it.len())
     ));
+    let truncate =
+        |len: usize| File::options().write(true).open(path).unwrap().set_len(len as u64).unwrap();
     let applied = match case.damage {
         Damage::Lost => damage_matrix::remove_if_exists(path),
         Damage::Flipped => position.and_then(|at| damage_matrix::flip_bit(path, at, random)),
-        Damage::Truncated => position.map(|len| {
-            File::options().write(true).open(path).unwrap().set_len(len as u64).unwrap();
-        }),
+        Damage::Truncated => position.map(truncate),
+        Damage::Emptied => position.map(|_| truncate(0)),
         Damage::Older => {
             damage_matrix::remove_if_exists(path).map(|()| drop(copy(&older, path).unwrap()))
         }

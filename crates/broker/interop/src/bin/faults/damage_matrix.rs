@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::random::RngExt;
 use crate::segment_files::{self, RAFT_LOG_DIR};
-use Damage::{Flipped, Lost, Older, Truncated};
+use Damage::{Emptied, Flipped, Lost, Older, Truncated};
 use PathSelector::{
     AnyButLastWithExtension, AnyWithExtension, LastWithExtension, Named, WholeDirectory,
 };
@@ -17,7 +17,10 @@ use corelog_io::sim::Rng;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Damage {
     Lost,
+    /// Truncated before a random byte that is in use.
     Truncated,
+    /// Truncated to zero bytes.
+    Emptied,
     Flipped,
     Older,
 }
@@ -44,8 +47,8 @@ enum PathSelector {
 
 type DamageTarget = (&'static str, TargetDirectory, PathSelector, &'static [Damage]);
 
-const MUTABLE_FILE_DAMAGE: &[Damage] = &[Lost, Truncated, Flipped, Older];
-const WRITE_ONCE_FILE_DAMAGE: &[Damage] = &[Lost, Truncated, Flipped];
+const MUTABLE_FILE_DAMAGE: &[Damage] = &[Lost, Truncated, Emptied, Flipped, Older];
+const WRITE_ONCE_FILE_DAMAGE: &[Damage] = &[Lost, Truncated, Emptied, Flipped];
 const DIRECTORY_DAMAGE: &[Damage] = &[Lost, Older];
 
 /// Targets whose damage a node must repair without an operator.
