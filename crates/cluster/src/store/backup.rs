@@ -7,7 +7,7 @@ use corelog::Client;
 use corelog::backup::Expected;
 use openraft::EntryPayload;
 
-use super::checkpoint::{CHECKPOINT_FILE_NAMES, Checkpoint};
+use super::checkpoint::Checkpoint;
 use super::history_forks::may_have_stale_partition_dir;
 use super::identity::Identity;
 use super::replay::WalReplay;
@@ -45,8 +45,7 @@ pub(crate) fn backup_requirements(
         },
     ) = (data.join(DIRECTORY), process);
     let identity = Identity::load(&dir);
-    let copies =
-        CHECKPOINT_FILE_NAMES.iter().filter_map(|name| Checkpoint::read(&dir.join(name)).ok()?);
+    let copies = Checkpoint::read_copies(&dir).into_iter().filter_map(|copy| copy.ok()?);
     let checkpoint = copies.max_by_key(Checkpoint::last_log_index);
     let index = checkpoint.as_ref().and_then(Checkpoint::last_log_index);
     // The engine of a running node knows the starts. It does not store them, so those of a stopped

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog::Ack;
-use corelog::format::broker::{EnvelopeError, checkpoint_header, decode_checkpoint};
+use corelog::format::broker::{EnvelopeError, checkpoint_header, decode_checkpoint_beside};
 use corelog::format::names;
 use openraft::RaftSnapshotBuilder;
 use openraft::type_config::alias::SnapshotOf;
@@ -62,11 +62,14 @@ impl Checkpoint {
     /// Loads the newer of the two copies, and overwrites the other one if they differ. Blocks.
     ///
     /// # Errors
-    /// `InvalidData` if both are damaged.
+    /// `InvalidData` if both are damaged. `Unsupported` if a newer release wrote either.
     pub(super) fn load_and_repair_copies(dir: &Path) -> io::Result<Option<Checkpoint>> {
-        let [first, second] = CHECKPOINT_FILE_NAMES.map(|name| Checkpoint::read(&dir.join(name)));
+        let [first, second] = Checkpoint::read_copies(dir);
         let is_damaged = !matches!(first, Ok(Some(_))) || second.is_err();
         let later = match (first, second) {
+            (Err(newer), _) | (_, Err(newer)) if newer.kind() == io::ErrorKind::Unsupported => {
+                return Err(newer);
+            }
             (Ok(Some(first)), Ok(Some(second))) if first.meta == second.meta => {
                 return Ok(Some(first));
             }
@@ -86,20 +89,28 @@ impl Checkpoint {
         Ok(Some(later))
     }
 
-    pub(super) fn read(path: &Path) -> io::Result<Option<Checkpoint>> {
-        let bytes = match fs::read(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read?,
-        };
-        let body = decode_checkpoint(&bytes).map_err(|error| match error {
+    /// Reads both copies. A missing one is `None`. Blocks.
+    pub(super) fn read_copies(dir: &Path) -> [io::Result<Option<Checkpoint>>; 2] {
+        let files = CHECKPOINT_FILE_NAMES.map(|name| fs::read(dir.join(name)));
+        let [first, second] = files.each_ref().map(|file| file.as_deref().unwrap_or_default());
+        let decoded = [Checkpoint::decode(first, second), Checkpoint::decode(second, first)];
+        let ([first, second], [first_decoded, second_decoded]) = (files, decoded);
+        [(first, first_decoded), (second, second_decoded)].map(|(file, decoded)| match file {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            file => file.and(decoded).map(Some),
+        })
+    }
+
+    fn decode(file: &[u8], other_copy: &[u8]) -> io::Result<Checkpoint> {
+        let body = decode_checkpoint_beside(file, other_copy).map_err(|error| match error {
             EnvelopeError::Corrupt(_) => io::ErrorKind::InvalidData.into(),
-            newer => io::Error::other(format!("the checkpoint {newer}")),
+            newer => io::Error::new(io::ErrorKind::Unsupported, format!("the checkpoint {newer}")),
         })?;
         let (checkpoint, rest) = postcard::take_from_bytes(body)
             .map_err(|_| codec::newer_release_error("the checkpoint"))?;
         let starts =
             (!rest.is_empty()).then(|| codec::decode("the checkpoint", rest)).transpose()?;
-        Ok(Some(Checkpoint { starts, ..checkpoint }))
+        Ok(Checkpoint { starts, ..checkpoint })
     }
 
     /// Replaces both files, each atomically and durably. Only the owner can read them, because the

@@ -104,6 +104,25 @@ fn files_that_prevent_broker_startup_are_faults() {
 }
 
 #[test]
+fn the_other_copy_tells_a_checkpoint_with_a_damaged_version_from_a_newer_one() {
+    let scratch = populated_data_dir();
+    let encode = |version, body: &[u8]| [&checkpoint_header(version, body), body].concat();
+    let [first, second] = ["cluster/checkpoint", "cluster/checkpoint.copy"];
+    for (file, other) in [(first, second), (second, first)] {
+        scratch.write_file(other, &encode(2, b"body"));
+        for (version, body, expected) in [
+            (0, "body", "is corrupt (wrong version); start this node"),
+            (3, "body", "is corrupt (wrong version); start this node"),
+            (3, "later body", "use a newer release"),
+        ] {
+            scratch.write_file(file, &encode(version, body.as_bytes()));
+            let fault = expect_fault(&scratch, file);
+            assert!(fault.contains(expected), "{fault}");
+        }
+    }
+}
+
+#[test]
 fn verify_accepts_the_same_catalog_versions_as_the_engine() {
     for version in [1, 2, 5, 6] {
         let scratch = populated_data_dir();

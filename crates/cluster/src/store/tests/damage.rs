@@ -3,12 +3,14 @@
 use std::fs;
 
 use corelog::Ack;
+use corelog::format::broker::{checkpoint_header, decode_checkpoint};
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 
 use super::harness::{LARGE_PAYLOAD_BYTES, PARTITION_ID, SMALL_PAYLOAD_BYTES, TestNode};
 use crate::Addresses;
 use crate::entry::{FeatureLevel, Vote};
+use crate::store::checkpoint::{CHECKPOINT_FILE_NAMES, Checkpoint};
 use crate::store::wal::{ReplayItem, WalRecord, WalWriter};
 
 const WAL_DIR: &str = "cluster/log";
@@ -150,6 +152,36 @@ async fn either_checkpoint_file_alone_marks_a_directory_as_a_cluster_member() {
         let image = node.disk_image();
         fs::remove_file(image.path(name)).unwrap();
         assert!(crate::is_member(&image.path("")), "without {name}");
+    }
+}
+
+#[tokio::test]
+async fn a_checkpoint_with_a_damaged_version_is_repaired_but_a_newer_one_is_never_replaced() {
+    let (_, mut node) = leader_and_follower().await;
+    node.apply_all_entries().await;
+    node.checkpoint_and_purge_log().await;
+    let image = node.disk_image();
+    let dir = image.path("cluster");
+    let [first, second] = CHECKPOINT_FILE_NAMES.map(|name| dir.join(name));
+    let intact = fs::read(&first).unwrap();
+    let body = decode_checkpoint(&intact).unwrap();
+    let encode = |version, body: &[u8]| [&checkpoint_header(version, body), body].concat();
+    let newer = encode(3, &[body, b"a later field"].concat());
+    for paths in [[&first, &second], [&second, &first]] {
+        let load = |files: [&[u8]; 2]| {
+            paths.iter().zip(files).for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+            let loaded = Checkpoint::load_and_repair_copies(&dir).map(drop);
+            (loaded.map_err(|why| why.to_string()), paths.map(|path| fs::read(path).unwrap()))
+        };
+        for version in [0, 3, 1 << 31] {
+            let (loaded, files) = load([&encode(version, body), &intact]);
+            assert!(loaded.is_ok() && files == [&intact[..]; 2], "{version}: {loaded:?}");
+        }
+        for other in [&newer[..], &intact, b"junk"] {
+            let (loaded, files) = load([&newer, other]);
+            assert!(loaded.as_ref().is_err_and(|why| why.contains("newer release")), "{loaded:?}");
+            assert!(files == [&newer, other], "a file was replaced");
+        }
     }
 }
 

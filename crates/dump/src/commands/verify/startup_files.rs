@@ -1,12 +1,12 @@
 //! Checks the files that a broker reads at startup, besides the partitions and the journals.
 
 use std::fmt::{self, Display};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::rc::Rc;
 
 use corelog_format::broker::{
-    EnvelopeError, ROOT_PASSWORD_FILE, USERS_FILE, decode_checkpoint, decode_users,
+    EnvelopeError, ROOT_PASSWORD_FILE, USERS_FILE, decode_checkpoint_beside, decode_users,
 };
 use corelog_format::names::{
     self, CATALOG_FILE, INCOMPLETE_RESTORE_FILE, INCOMPLETE_TAKE_OVER_FILE, LOCK_FILE,
@@ -22,6 +22,7 @@ use crate::scan::metadata_files::{self, DataDirFiles, is_partition_dir_lost};
 use crate::scan::walk::Verdict;
 use crate::session::Session;
 
+const CHECKPOINT_BYTES_MAX: u64 = 1 << 30;
 const REJOIN_CLUSTER_ADVICE: &str = "start this node in its cluster, which repairs it";
 
 /// A problem with a file that prevents the broker from starting, or from using a partition or its
@@ -45,28 +46,31 @@ struct StartupFileCheck {
     /// The components of its path in the data directory.
     file: &'static [&'static str],
     bytes_max: u64,
-    validate_contents: fn(&[u8]) -> Result<(), EnvelopeError>,
+    validate_contents: Validator,
     remedy: &'static str,
 }
 
-const STARTUP_FILES: [StartupFileCheck; 4] = [
+/// Checks a file's bytes. The path is the file's own.
+type Validator = fn(&[u8], &Path) -> Result<(), EnvelopeError>;
+
+const STARTUP_FILES: [StartupFileCheck; 5] = [
     StartupFileCheck {
         file: &[USERS_FILE],
         bytes_max: 32 << 20,
-        validate_contents: |bytes| decode_users(bytes).map(drop),
+        validate_contents: |bytes, _| decode_users(bytes).map(drop),
         remedy: "restore it from a backup, or move it away to start with only the root user \
                  or, with --tier, with the bucket's copy",
     },
     StartupFileCheck {
         file: &[ROOT_PASSWORD_FILE],
         bytes_max: 1 << 20,
-        validate_contents: check_password_hash,
+        validate_contents: |bytes, _| check_password_hash(bytes),
         remedy: "move it away and start the broker with CORELOG_ROOT_PASSWORD set",
     },
     StartupFileCheck {
         file: &[OWNER_FILE],
         bytes_max: 1 << 20,
-        validate_contents: |bytes| match Owner::decode(bytes) {
+        validate_contents: |bytes, _| match Owner::decode(bytes) {
             Ok(_) => Ok(()),
             Err(ObjectError::Newer(found)) => {
                 Err(EnvelopeError::Newer { found: found.try_into().unwrap_or(u32::MAX), known: 1 })
@@ -77,11 +81,31 @@ const STARTUP_FILES: [StartupFileCheck; 4] = [
     },
     StartupFileCheck {
         file: &[names::CLUSTER_DIR, names::CHECKPOINT_FILE],
-        bytes_max: 1 << 30,
-        validate_contents: |bytes| decode_checkpoint(bytes).map(drop),
+        bytes_max: CHECKPOINT_BYTES_MAX,
+        validate_contents: |bytes, path| {
+            check_checkpoint(bytes, &path.with_file_name(names::CHECKPOINT_COPY_FILE))
+        },
+        remedy: REJOIN_CLUSTER_ADVICE,
+    },
+    StartupFileCheck {
+        file: &[names::CLUSTER_DIR, names::CHECKPOINT_COPY_FILE],
+        bytes_max: CHECKPOINT_BYTES_MAX,
+        validate_contents: |bytes, path| {
+            check_checkpoint(bytes, &path.with_file_name(names::CHECKPOINT_FILE))
+        },
         remedy: REJOIN_CLUSTER_ADVICE,
     },
 ];
+
+/// Reads a file through symbolic links, as the broker does with these files.
+fn read_following_links(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+    metadata_files::read_small_file(&path.canonicalize()?, bytes_max)
+}
+
+fn check_checkpoint(bytes: &[u8], other_copy: &Path) -> Result<(), EnvelopeError> {
+    let other_copy = read_following_links(other_copy, CHECKPOINT_BYTES_MAX).ok().flatten();
+    decode_checkpoint_beside(bytes, &other_copy.unwrap_or_default()).map(drop)
+}
 
 fn check_password_hash(bytes: &[u8]) -> Result<(), EnvelopeError> {
     let parsed = str::from_utf8(bytes).ok().and_then(|it| PasswordHash::new(it.trim_end()).ok());
@@ -129,11 +153,9 @@ pub(super) fn check_startup_files(
     }
     for StartupFileCheck { file, bytes_max, validate_contents: check, remedy } in STARTUP_FILES {
         let file = &file.join("/");
-        // Resolve symbolic links first, because the broker also follows them for these files.
         let path = data_dir.path.join(file);
-        let bytes =
-            path.canonicalize().and_then(|path| metadata_files::read_small_file(&path, bytes_max));
-        match bytes.map(|bytes| bytes.map_or(Ok(()), |bytes| check(&bytes))) {
+        let bytes = read_following_links(&path, bytes_max);
+        match bytes.map(|bytes| bytes.map_or(Ok(()), |bytes| check(&bytes, &path))) {
             Ok(Ok(())) => {}
             Ok(Err(why @ EnvelopeError::Newer { .. })) => fault(file, &why.to_string()),
             Ok(Err(why)) => fault(file, &format!("{why}; {remedy}")),
