@@ -27,13 +27,20 @@ impl Drop for TemporaryFile {
 
 /// Builds a batch of partition 0 as it is stored in a log. Its timestamp increases with its offset.
 pub(crate) fn encode_stamped_batch(base_offset: u64, payloads: &[&[u8]]) -> Vec<u8> {
+    encode_batch_of_partition(0, base_offset, payloads)
+}
+
+pub(crate) fn encode_batch_of_partition(id: u64, base_offset: u64, payloads: &[&[u8]]) -> Vec<u8> {
     let mut builder = BatchBuilder::new();
     for payload in payloads {
         builder.push(Message::new(payload)).expect("it fits");
     }
     let mut bytes = builder.finish().expect("a batch");
-    let header =
-        admit(&bytes).expect("the built batch is valid").stamp(0, base_offset, 1_000 + base_offset);
+    let header = admit(&bytes).expect("the built batch is valid").stamp(
+        id,
+        base_offset,
+        1_000 + base_offset,
+    );
     bytes[..header.len()].copy_from_slice(&header);
     bytes
 }

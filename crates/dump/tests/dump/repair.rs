@@ -172,3 +172,22 @@ fn a_repair_does_not_salvage_batches_embedded_in_a_message_payload() {
     let second = log.with_file_name(format!("{:020}.log", 5));
     assert_eq!(fs::read(second).expect("read"), segment.bytes[segment.batch_ranges[2].clone()]);
 }
+
+#[test]
+fn swapped_segments_at_the_end_of_the_log_are_left_to_the_operator() {
+    let scratch = ScratchDir::new();
+    let (first, second) = (Segment::new(7, 0, &[2, 2]), Segment::new(7, 4, &[2]));
+    let logs = [&first, &second].map(|segment| segment.write(&scratch, PARTITION_DIR));
+    let manifest = second.manifest_with_mark_at(second.bytes.len());
+    let manifest_path = scratch.write_file(&format!("{PARTITION_DIR}/manifest"), &manifest);
+    fs::write(&logs[0], &second.bytes).expect("written");
+    fs::write(&logs[1], &first.bytes).expect("written");
+    let path = scratch.path().to_str().expect("UTF-8");
+    let out = dump(["repair", "--apply", path]).expect_exit(1).out;
+    assert!(out.contains("depends on a misplaced file") && out.contains("move one of"), "{out}");
+    assert_eq!(fs::read(manifest_path).expect("read"), manifest);
+
+    fs::rename(&logs[1], scratch.path().join("moved")).expect("moved");
+    dump(["repair", "--apply", path]).expect_exit(0);
+    assert_eq!(fs::read(&logs[1]).expect("read"), second.bytes);
+}

@@ -44,7 +44,7 @@ use crate::source::AccessOptions;
 use crate::source::discover::{self, AcceptedInputs, Partition};
 use files::PartitionDir;
 use lock::LockResult;
-use plan::{FileReplacement, RepairPlan};
+use plan::{Deferral, FileReplacement, RepairPlan};
 
 /// The options of `repair` and `index`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -88,7 +88,7 @@ pub(crate) fn run(
         };
         match repair_unless_journal_has_records(session, &partition, options) {
             Ok(RepairOutcome::Finished(done)) => {
-                if done.plan.needs_broker_repair_from_bucket
+                if done.plan.deferral.is_some()
                     || !done.plan.is_empty() && done.quarantined.is_none()
                 {
                     session.record_damage();
@@ -247,16 +247,16 @@ fn replacement_json(replacement: &FileReplacement) -> Value {
 impl std::fmt::Display for PartitionRepairReport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let dir = EscapedPath(&self.dir);
-        match (self.plan.is_empty(), &self.quarantined) {
-            _ if self.plan.needs_broker_repair_from_bucket => {
-                writeln!(f, "{dir}: damaged, left for the broker to repair")?
+        let state = match (self.plan.deferral, &self.quarantined) {
+            (Some(Deferral::ToBroker), _) => "damaged, left for the broker to repair",
+            (Some(Deferral::ToOperator), _) => {
+                "damaged, left unchanged because the end of the log depends on a misplaced file"
             }
-            (true, _) => writeln!(f, "{dir}: nothing to repair")?,
-            (_, None) => {
-                writeln!(f, "{dir}: needs repair; run with --apply to make these changes")?
-            }
-            (_, Some(_)) => writeln!(f, "{dir}: repaired")?,
-        }
+            _ if self.plan.is_empty() => "nothing to repair",
+            (None, None) => "needs repair; run with --apply to make these changes",
+            (None, Some(_)) => "repaired",
+        };
+        writeln!(f, "{dir}: {state}")?;
         for line in self.plan.describe_steps() {
             writeln!(f, "    {line}")?;
         }
@@ -317,7 +317,7 @@ pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
         Ok(RepairOutcome::Finished(done)) => {
             let PartitionRepairReport { plan, quarantined, .. } = *done;
             Ok(Repair {
-                needed: plan.needs_broker_repair_from_bucket || !plan.is_empty(),
+                needed: plan.deferral.is_some() || !plan.is_empty(),
                 lost: plan.lost_offsets.iter().map(|lost| (lost.from, lost.to)).collect(),
                 left: plan.unresolved_problems,
                 quarantined: quarantined.unwrap_or_default(),

@@ -91,12 +91,25 @@ pub(crate) struct RepairPlan {
     pub(crate) gap_files_to_create: Vec<Range<u64>>,
     /// Descriptions of the problems that the repair leaves unresolved.
     pub(crate) unresolved_problems: Vec<String>,
-    /// Whether the repair is left to the broker, which can restore the damaged data from the
-    /// bucket. Such a plan changes nothing.
-    pub(crate) needs_broker_repair_from_bucket: bool,
+    /// Set if the partition is damaged, but someone else must act first. Such a plan changes
+    /// nothing.
+    pub(crate) deferral: Option<Deferral>,
+}
+
+/// Who must act before a partition can be repaired.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Deferral {
+    /// The broker can restore the damaged data from the bucket.
+    ToBroker,
+    /// The end of the log depends on a misplaced file, which the operator must move.
+    ToOperator,
 }
 
 impl RepairPlan {
+    fn deferred(to: Deferral, unresolved_problems: Vec<String>) -> RepairPlan {
+        RepairPlan { unresolved_problems, deferral: Some(to), ..RepairPlan::default() }
+    }
+
     /// Returns this plan or, if it would lose offsets that the bucket may have, a deferred plan
     /// without changes.
     pub(crate) fn leave_to_broker_if_in_bucket(self, tiered: &TieringState) -> RepairPlan {
@@ -110,11 +123,7 @@ impl RepairPlan {
              bucket has no sound copy"
                 .to_owned(),
         );
-        RepairPlan {
-            unresolved_problems: unresolved,
-            needs_broker_repair_from_bucket: true,
-            ..RepairPlan::default()
-        }
+        RepairPlan::deferred(Deferral::ToBroker, unresolved)
     }
 
     /// Whether the plan changes nothing.
@@ -147,12 +156,25 @@ impl SegmentAfterRepair {
     /// file is damaged but cannot be repaired.
     fn from_unchanged_file(named_offset: u64, runs: &[ContiguousBatchRun]) -> SegmentAfterRepair {
         let start = runs.first().map_or(named_offset, |run| run.offsets.start);
-        let end = runs.last().map_or(named_offset, |run| run.offsets.end);
+        let end = runs.iter().map(|run| run.offsets.end).max().unwrap_or(named_offset);
         SegmentAfterRepair {
             offsets: start..end,
             len_bytes: runs.last().map_or(0, |run| run.byte_range.end),
             last_timestamp: runs.iter().map(|run| run.last_timestamp).max().unwrap_or(0),
         }
+    }
+}
+
+/// A file that the repair leaves unchanged, although its batches do not belong under its name. The
+/// durable mark may only move to a segment after it.
+struct MisplacedFile {
+    named_offset: u64,
+    end_offset: u64,
+}
+
+impl MisplacedFile {
+    fn is_before(&self, segment: u64) -> bool {
+        self.named_offset < segment && self.end_offset <= segment
     }
 }
 
@@ -184,6 +206,7 @@ pub(crate) fn plan_repair(
         .flat_map(|(.., scan)| scan.batch_runs.iter().map(|run| run.offsets.clone()))
         .collect();
     let (mut plan, mut after, mut pending) = (RepairPlan::default(), Vec::new(), Vec::new());
+    let (mut damaged_names, mut misplaced) = (Vec::new(), Vec::new());
     let mut mark_matches_data = durable.mark().is_none_or(|mark| mark.position == 0);
     let mut time_regression_end = None;
     for (segment, named_offset, mut scan) in files {
@@ -193,20 +216,20 @@ pub(crate) fn plan_repair(
         }
         mark_matches_data |= scan.has_batch_ending_at_durable_mark;
         time_regression_end = time_regression_end.max(scan.last_time_regression_end_offset);
+        damaged_names.extend((!scan.is_clean()).then_some(named_offset));
         if scan.record_if_unrepairable(&mut plan, segment) || scan.is_clean() {
             if scan.index != IndexState::Ok && !scan.batch_runs.is_empty() {
                 if scan.index.is_faulty() { &mut plan.segments_to_reindex } else { &mut pending }
                     .push(named_offset);
             }
-            after.push(SegmentAfterRepair::from_unchanged_file(named_offset, &scan.batch_runs));
+            let unchanged = SegmentAfterRepair::from_unchanged_file(named_offset, &scan.batch_runs);
+            if unchanged.offsets.start != named_offset || scan.mismatched_partition_id.is_some() {
+                misplaced.push(MisplacedFile { named_offset, end_offset: unchanged.offsets.end });
+            }
+            after.push(unchanged);
             continue;
         }
         taken.extend(scan.batch_runs.iter().map(|run| run.offsets.clone()));
-        after.extend(scan.batch_runs.iter().map(|run| SegmentAfterRepair {
-            offsets: run.offsets.clone(),
-            len_bytes: run.byte_range.end - run.byte_range.start,
-            last_timestamp: run.last_timestamp,
-        }));
         plan.replacements.push(FileReplacement {
             path: segment.path.clone(),
             offset_in_name: named_offset,
@@ -217,7 +240,18 @@ pub(crate) fn plan_repair(
                 .unwrap_or_else(|| "its batches belong to another segment".to_string()),
         });
     }
-    plan.drop_replacements_with_name_conflicts();
+    for file in plan.take_replacements_with_name_conflicts(&damaged_names) {
+        let named_offset = file.offset_in_name;
+        let unchanged = SegmentAfterRepair::from_unchanged_file(named_offset, &file.salvaged_runs);
+        misplaced.push(MisplacedFile { named_offset, end_offset: unchanged.offsets.end });
+        after.push(unchanged);
+    }
+    let salvaged = plan.replacements.iter().flat_map(|replacement| &replacement.salvaged_runs);
+    after.extend(salvaged.map(|run| SegmentAfterRepair {
+        offsets: run.offsets.clone(),
+        len_bytes: run.byte_range.end - run.byte_range.start,
+        last_timestamp: run.last_timestamp,
+    }));
     after.sort_by_key(|after| after.offsets.start);
     if let (Some(log_start), Some(first)) = (durable.first_local_offset(), after.first())
         && log_start < first.offsets.start
@@ -227,6 +261,11 @@ pub(crate) fn plan_repair(
     plan.record_gaps_and_overlaps(&after);
     if let Some(manifest) = durable.manifest() {
         plan.plan_durable_mark(manifest, &after, mark_matches_data, time_regression_end);
+    }
+    if let Some(Manifest { mark, .. }) = plan.new_manifest
+        && !misplaced.iter().all(|file| file.is_before(mark.segment))
+    {
+        return Ok(RepairPlan::deferred(Deferral::ToOperator, plan.unresolved_problems));
     }
     // Offsets before the first retained one are not lost, even if an interrupted trim or eviction
     // has left older files behind. Neither is a gap in which all messages are deleted.
@@ -370,12 +409,10 @@ fn scan_segment(
 }
 
 impl RepairPlan {
-    /// Removes a file from the plan if a segment salvaged from it would get the file name of
+    /// Removes and returns each file from which a segment would be salvaged under the name of
     /// another damaged file. Installing that segment could overwrite the other file before its
-    /// batches are salvaged.
-    fn drop_replacements_with_name_conflicts(&mut self) {
-        let names: Vec<u64> =
-            self.replacements.iter().map(|replacement| replacement.offset_in_name).collect();
+    /// batches are salvaged. `names` has the offsets in the names of all damaged files.
+    fn take_replacements_with_name_conflicts(&mut self, names: &[u64]) -> Vec<FileReplacement> {
         let has_name_conflict = |replacement: &FileReplacement| {
             let mut starts = replacement.salvaged_runs.iter().map(|run| run.offsets.start);
             starts.any(|start| start != replacement.offset_in_name && names.contains(&start))
@@ -390,6 +427,7 @@ impl RepairPlan {
                  one of the two out of the directory and run again"
             )
         }));
+        conflicting
     }
 
     /// Records the offsets that will be missing between segments, or stored in two segments, after

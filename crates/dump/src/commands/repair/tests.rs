@@ -256,6 +256,42 @@ fn a_durable_mark_moved_by_repair_survives_corruption_of_either_manifest_slot() 
 }
 
 #[test]
+fn the_durable_mark_stays_in_an_existing_segment_if_a_file_is_left_unchanged() {
+    let foreign = |first| testing::encode_batch_of_partition(1, first, &[b"a", b"b"]);
+    let (junk, split) = (|| vec![0xA5; 3000], || corrupt_batches(build_log(0, 5), &[2]));
+    // Each case has its segments, and the files that must stay unchanged.
+    for (name, segments, unchanged) in [
+        ("swapped", vec![(0, build_log(6, 2)), (6, build_log(0, 3))], &[0, 6][..]),
+        ("needs the name of junk", vec![(0, split()), (6, junk())], &[0]),
+        ("before a sound file", vec![(0, split()), (6, junk()), (12, build_log(12, 1))], &[0]),
+        ("foreign", vec![(0, build_log(0, 3)), (6, foreign(8))], &[6]),
+        ("needs a foreign name", vec![(0, split()), (6, foreign(20))], &[0, 6]),
+    ] {
+        let scratch = create_partition(&DamageScenario {
+            name,
+            segments_by_base_offset: segments.clone(),
+            durable_mark_segment_position_and_offset: Some((6, 3 * BATCH_BYTES as u64, 10)),
+            expected_base_offsets_and_batch_counts: Vec::new(),
+        });
+        let partition = Partition { id: Some(0), ..scratch.partition() };
+        let (durable, _) = DurableState::read(&scratch.0).expect("a manifest");
+        let plan = plan_repair(&partition, &durable, AccessOptions::default()).expect("a plan");
+        assert!(!plan.unresolved_problems.is_empty(), "{name}");
+        apply::apply_and_list_quarantined(&partition, &plan, &mut |_| Ok(())).expect("applied");
+        let (files, mark) = (scratch.files_except_manifest(), scratch.durable_mark().expect("set"));
+        let marked = files.get(&segment_file_name(mark.segment));
+        let marked = marked.unwrap_or_else(|| panic!("{name}: no segment has {mark:?}"));
+        if plan.new_manifest.is_some() {
+            let batches = mark.position / BATCH_BYTES as u64;
+            assert!(*marked == build_log(mark.segment, batches), "{name}: {mark:?}");
+        }
+        for (first, bytes) in segments.iter().filter(|(first, _)| unchanged.contains(first)) {
+            assert!(files[&segment_file_name(*first)] == *bytes, "{name}: {first} has changed");
+        }
+    }
+}
+
+#[test]
 fn planning_a_repair_changes_no_files() {
     for scenario in scenarios() {
         let scratch = create_partition(&scenario);
