@@ -7,6 +7,7 @@ use std::process::Command;
 use corelog::{Ack, Message, PartitionId, TopicConfig};
 use corelog_format::tier::MANIFEST_COPY_FILE;
 use serde_json::{Value, json};
+use unicode_width::UnicodeWidthStr;
 
 use crate::bucket::unpack_tiered_fixture;
 use crate::diff::{run_paused_midway, write_log_with_gaps};
@@ -66,9 +67,9 @@ fn the_summary_shows_which_topic_fills_the_disk() {
         engine.close_blocking().unwrap();
         let out = run_dump_on(&scratch, "ls --summary").expect_exit(0).out;
         let first = words(out.lines().nth(1));
-        assert_eq!(first[..5], ["2", "2", "3", "1.05", "MB"], "{out}");
-        assert_eq!(first.last(), Some(&"lab/runs"));
-        assert_eq!(words(out.lines().nth(6)).last(), Some(&"total"), "{out}");
+        assert_eq!(first[..6], ["lab/runs", "2", "2", "3", "1.05", "MB"], "{out}");
+        assert_eq!(words(out.lines().nth(6))[0], "total", "{out}");
+        assert!(!out.contains("JOURNALED") && !out.contains("EVICTED"), "{out}");
 
         let before = parse_ls_summary(run_dump_on(&scratch, "ls --summary --json --topic runs"));
         scratch.write_file("streams/1/topics/0/partitions/0/quarantine/copy", &large);
@@ -77,8 +78,32 @@ fn the_summary_shows_which_topic_fills_the_disk() {
         assert!(after > before, "the quarantine counts");
         let out = run_dump_on(&scratch, "ls --summary --wide --topic runs").expect_exit(0).out;
         let row = words(out.lines().nth(1));
-        assert!(row[5] == after.to_string() && row[9].ends_with("streams/1/topics/0"), "{out}");
+        assert!(row[1].ends_with("streams/1/topics/0"), "{out}");
+        assert_eq!(row.last(), Some(&&*after.to_string()), "{out}");
     }
+}
+
+#[test]
+fn the_summary_fits_80_columns_and_stays_aligned_with_any_name() {
+    let (scratch, engine) = populated_engine(true);
+    let client = engine.client();
+    let names = ["注文", "cafe\u{301}", "\x1b[2J\n", &"long".repeat(60), &"語".repeat(80)];
+    for name in names {
+        client.catalog().create_topic("lab", name, TopicConfig::default()).wait().unwrap();
+    }
+    scratch.write_file(&"控".repeat(50), b"another file");
+    let out = run_dump_on(&scratch, "ls --summary").expect_exit(0).out;
+    assert!(out.lines().all(|line| line.width() <= 80 && !line.contains('\x1b')), "{out}");
+    let titles = out.lines().next().unwrap();
+    assert!(titles.starts_with("STREAM/TOPIC ") && titles.ends_with(" JOURNALED"), "{out}");
+    // Each topic and the total have one line of numbers, which ends where the titles do.
+    let table = out.lines().take_while(|line| !line.starts_with("on disk"));
+    let rows = Vec::from_iter(table.filter(|line| line.ends_with('B')));
+    assert_eq!(rows.len(), 4 + names.len() + 1, "{out}");
+    assert!(rows.iter().all(|row| row.width() == titles.width()), "{out}");
+    assert!(rows.iter().any(|row| row.starts_with("lab/注文 ")), "{out}");
+    let unwrapped = out.replace('\n', "");
+    assert!(names[3..].iter().all(|name| unwrapped.contains(name)), "{out}");
 }
 
 #[test]
@@ -124,6 +149,6 @@ fn the_summary_accounts_for_everything_in_the_data_directory() {
     for (row, name) in ["/saved", "/0.kept-1", "/catalog.redb.old-1"].iter().enumerate() {
         assert!(summary["other"][row]["path"].as_str().unwrap().ends_with(name), "{summary:#}");
     }
-    let out = run_dump_on(&scratch, "ls --summary").expect_exit(0).stdout_without_line_wraps();
+    let out = run_dump_on(&scratch, "ls --summary").expect_exit(0).out.replace(":\n  ", ": ");
     assert!(out.contains("other files, not in the total: saved 1.0"), "{out}");
 }

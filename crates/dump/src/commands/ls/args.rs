@@ -26,9 +26,10 @@ pub(crate) struct LsArgs {
     pub(crate) topics: TopicArgs,
     /// Print one row per topic instead of one per segment, largest on disk first, and the total.
     ///
-    /// ON DISK is the space of all files in the topic's partitions. JOURNALED is the part of MSG
-    /// BYTES that is only in a journal. EVICTED bytes are only in the bucket, and count in no other
-    /// column. --wide prints exact numbers and paths. With --json, the summary follows the segments.
+    /// PARTS and SEGS count partitions and segments. ON DISK is the space of all files in the
+    /// topic's partitions. JOURNALED is the part of MSG BYTES that is only in a journal. EVICTED
+    /// bytes are only in the bucket, and count in no other column. A column of zeros is omitted.
+    /// --wide prints exact numbers and paths. With --json, the summary follows the segments.
     #[arg(long)]
     pub(crate) summary: bool,
     /// Print one JSON document instead of a table.

@@ -4,6 +4,7 @@ pub(crate) mod args;
 mod disk_usage;
 mod outside_topics;
 mod summary;
+mod summary_table;
 mod table;
 
 use std::io::{self, Write};

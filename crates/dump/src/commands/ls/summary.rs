@@ -12,10 +12,10 @@ use serde::{Serialize, Serializer};
 use super::PartitionListing;
 use super::disk_usage::{self, DiskUsageMeter};
 use super::outside_topics::OutsideTopics;
+use super::summary_table::{NARROW_WIDTH, Row, SummaryTable};
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json::DynWriter;
-use crate::output::line_wrap::WrappedLine;
-use crate::output::style::{Colour, Style};
+use crate::output::style::Style;
 use crate::output::topic_names::TopicNames;
 use crate::output::units::HumanBytes;
 use crate::scan::tiered::local_manifest;
@@ -26,15 +26,27 @@ use crate::source::input::is_stdin;
 /// The number of other files that the text names. It gives one sum for the smaller ones.
 const OTHER_FILES_NAMED_MAX: usize = 5;
 
-const COLUMN_TITLES: [&str; 8] = [
-    "PARTITIONS",
-    "SEGMENTS",
-    "MESSAGES",
-    "MSG BYTES",
-    "PREALLOC",
-    "ON DISK",
-    "JOURNALED",
-    "EVICTED",
+struct Column {
+    title: &'static str,
+    unit: Unit,
+    /// Returns `None` if the value is unknown.
+    value: fn(&UsageTotals) -> Option<u64>,
+}
+
+enum Unit {
+    Count,
+    Bytes,
+}
+
+const COLUMNS: [Column; 8] = [
+    Column { title: "PARTS", unit: Unit::Count, value: |it| Some(it.partitions) },
+    Column { title: "SEGS", unit: Unit::Count, value: |it| Some(it.segments) },
+    Column { title: "MESSAGES", unit: Unit::Count, value: |it| Some(it.messages) },
+    Column { title: "MSG BYTES", unit: Unit::Bytes, value: |it| Some(it.message_bytes) },
+    Column { title: "PREALLOC", unit: Unit::Bytes, value: |it| Some(it.preallocated_bytes) },
+    Column { title: "ON DISK", unit: Unit::Bytes, value: |it| Some(it.disk_bytes) },
+    Column { title: "JOURNALED", unit: Unit::Bytes, value: |it| Some(it.journaled_bytes) },
+    Column { title: "EVICTED", unit: Unit::Bytes, value: |it| it.evicted_bytes },
 ];
 
 /// The totals over a set of partitions. `schemas/ls.json` describes the fields.
@@ -164,25 +176,29 @@ impl UsageSummary {
         for names in self.topics.iter().filter_map(|it| it.names.as_ref()) {
             *uses.entry(names.to_string()).or_insert(0) += 1;
         }
-        let mut rows = vec![(COLUMN_TITLES.map(String::from), "STREAM/TOPIC".to_owned())];
+        let columns = || COLUMNS.iter().filter(|column| (column.value)(&self.total) != Some(0));
+        let row = |name, sums| {
+            let cells = columns().map(|column| match ((column.value)(sums), &column.unit) {
+                (None, _) => "unknown".to_owned(),
+                (Some(count), Unit::Count) => count.to_string(),
+                (Some(bytes), Unit::Bytes) => size(bytes),
+            });
+            Row { name, cells: cells.collect() }
+        };
+        let titles = columns().map(|column| column.title.to_owned()).collect();
+        let mut rows = vec![Row { name: "STREAM/TOPIC".to_owned(), cells: titles }];
         rows.extend(self.topics.iter().map(|TopicTotals { path, names, sums }| {
-            let label = match names.as_ref().map(ToString::to_string) {
+            let name = match names.as_ref().map(ToString::to_string) {
                 Some(names) if !is_wide && uses[&names] == 1 => names,
                 Some(names) => format!("{names} {}", EscapedPath(path)),
                 None => EscapedPath(path).to_string(),
             };
-            (sums.table_cells(size), label)
+            row(name, sums)
         }));
-        rows.push((self.total.table_cells(size), "total".to_owned()));
-        let widths: [usize; 8] = std::array::from_fn(|column| {
-            rows.iter().map(|(cells, _)| cells[column].len()).max().unwrap_or(0)
-        });
-        for (index, (cells, label)) in rows.iter().enumerate() {
-            let cells = cells.iter().zip(widths).map(|(cell, width)| format!("{cell:>width$}  "));
-            let is_bold = index == 0 || index == rows.len() - 1;
-            let style = if is_bold { style } else { Style::default() };
-            writeln!(out, "{}", style.paint(Colour::Title, String::from_iter(cells) + label))?;
-        }
+        rows.push(row("total".to_owned(), &self.total));
+        let width = if is_wide { usize::MAX } else { NARROW_WIDTH };
+        let mut table = SummaryTable { out, style, width };
+        table.print_rows(&rows)?;
         for (all, subject, named_max) in [
             (&self.shared, "on disk for all topics, not in the total", usize::MAX),
             (&self.other, "other files, not in the total", OTHER_FILES_NAMED_MAX),
@@ -200,11 +216,11 @@ impl UsageSummary {
                     true => subject.to_owned(),
                     false => format!("{}: {subject}", EscapedPath(&rows[0].data_dir)),
                 };
-                writeln!(out, "{}", WrappedLine(subject, entries.join(", ")))?;
+                table.print_note(&subject, &entries.join(", "))?;
             }
         }
         if self.all_disk_bytes > self.total.disk_bytes {
-            writeln!(out, "on disk, the total and these: {}", size(self.all_disk_bytes))?;
+            table.print_note("on disk, the total and these", &size(self.all_disk_bytes))?;
         }
         Ok(())
     }
@@ -292,19 +308,6 @@ impl UsageTotals {
             .evicted_bytes
             .zip(other.evicted_bytes)
             .map(|(sum, value)| sum.saturating_add(value));
-    }
-
-    fn table_cells(&self, size: impl Fn(u64) -> String) -> [String; 8] {
-        [
-            self.partitions.to_string(),
-            self.segments.to_string(),
-            self.messages.to_string(),
-            size(self.message_bytes),
-            size(self.preallocated_bytes),
-            size(self.disk_bytes),
-            size(self.journaled_bytes),
-            self.evicted_bytes.map_or_else(|| "unknown".to_owned(), size),
-        ]
     }
 }
 

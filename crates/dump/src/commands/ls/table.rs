@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use corelog_format::segment_file_name;
+use unicode_width::UnicodeWidthStr;
 
 use super::SegmentSummary;
 use crate::failure::EscapedPath;
@@ -48,7 +49,7 @@ pub(super) struct SegmentTable {
 impl SegmentTable {
     pub(super) fn new(partitions: &[Partition], is_wide: bool, style: Style) -> SegmentTable {
         let names = partitions.iter().filter_map(|partition| partition.names.as_ref());
-        let longest = names.map(|names| names.to_string().chars().count()).max();
+        let longest = names.map(|names| names.to_string().width()).max();
         let topic_width = longest.map(|it| it.clamp(TOPIC_TITLE.len(), TOPIC_WIDTH_MAX));
         SegmentTable { is_wide, style, topic_width, last_heading_path: None }
     }
@@ -180,7 +181,9 @@ impl SegmentTable {
                  {index:<7} {tail:>8} {state}"
             );
         }
-        let topic = self.topic_width.map(|width| format!("{topic:width$} ")).unwrap_or_default();
+        let topic = self.topic_width.map_or_else(String::new, |width| {
+            format!("{topic}{} ", " ".repeat(width.saturating_sub(topic.width())))
+        });
         format!(
             "{base:>20} {last:>20} {from:<27} {to:<27} {bytes:>12} {batches:>9} {messages:>12} \
              {index:<7} {tail:>14} {state:<7} {topic}{}",
