@@ -125,6 +125,7 @@ impl ResolvedCommand {
                     rows_to_skip: show.skip,
                     rows_remaining: show.limit.unwrap_or(u64::MAX),
                     json_list: None,
+                    has_payload_option: show.rows.payload.is_some(),
                 },
             },
             Command::Hex(hex) => hex_task(hex),
@@ -278,6 +279,7 @@ fn follow_task(follow: FollowArgs) -> SubcommandTask {
         rows_to_skip: 0,
         rows_remaining: follow.limit.unwrap_or(u64::MAX),
         json_list: None,
+        has_payload_option: follow.rows.payload.is_some(),
     };
     SubcommandTask::Follow {
         path: follow.path,

@@ -9,8 +9,10 @@ use base64::display::Base64Display;
 use base64::engine::general_purpose::{GeneralPurpose, STANDARD};
 use clap::ValueEnum;
 use corelog_format::{BatchHeader, Frame};
+use regex::bytes::Regex;
 use serde::Serialize;
 
+use crate::output::excerpt::Excerpt;
 use crate::output::json::{self, DynWriter, Hex, SerializeViaDisplay};
 use crate::output::render::{self, BatchHeaderJson, UserHeadersDisplay};
 use crate::output::style::{Colour, Style};
@@ -32,6 +34,8 @@ pub(crate) struct RowFormat<'a> {
     pub(crate) is_in_json_array: bool,
     /// How payloads are printed.
     pub(crate) payload_encoding: PayloadEncoding,
+    /// A pattern whose first match in the payload is shown in a message's text line.
+    pub(crate) excerpt_pattern: Option<&'a Regex>,
     /// For a batch in a journal, the incarnation of its partition.
     pub(crate) journal_record_incarnation: Option<u64>,
     /// The batch's stream and topic, if they are known.
@@ -240,7 +244,12 @@ pub(crate) fn write_message_row(
     if !frame.user_headers().is_empty() {
         write!(out, " {} {}", name("headers"), UserHeadersDisplay(frame.user_headers()))?;
     }
-    write_text_payload(out, frame.payload(), row_format.payload_encoding, style)?;
+    let payload = frame.payload();
+    if let Some(found) = row_format.excerpt_pattern.and_then(|pattern| pattern.find(payload)) {
+        let excerpt = Excerpt { payload, matched: found.range(), style };
+        write!(out, " {} {} {excerpt}", name("match at"), found.start())?;
+    }
+    write_text_payload(out, payload, row_format.payload_encoding, style)?;
     out.write_all(b"\n").map(|()| PayloadUtf8Status::NoWarningNeeded)
 }
 

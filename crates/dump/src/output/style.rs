@@ -45,6 +45,8 @@ pub(crate) enum Colour {
     Size,
     /// Payloads and user headers.
     UserData,
+    /// The part of a payload that matches `--grep`.
+    Match,
     /// Secondary information.
     Dim,
 }
@@ -90,6 +92,7 @@ impl Colour {
             Colour::ServerAssigned => "33",
             Colour::Size => "34",
             Colour::UserData => "32",
+            Colour::Match => "1;32",
             Colour::Dim => "2",
         }
     }

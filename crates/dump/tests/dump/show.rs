@@ -6,7 +6,7 @@ use corelog_format::{BatchBuilder, HeaderValue, Message, admit, segment_file_nam
 use serde_json::json;
 
 use crate::names::run_dump_on;
-use crate::support::{ScratchDir, Segment, dump, iggy_fixture_log};
+use crate::support::{RunOutput, ScratchDir, Segment, dump, iggy_fixture_log};
 
 #[test]
 fn batch_and_message_lines_have_the_expected_fields() {
@@ -138,4 +138,44 @@ fn tail_prints_the_last_selected_messages_of_all_partitions_oldest_first() {
     for refused in ["show --tail 1 --reverse", "follow --tail 1 --from 0", "stats --tail 1"] {
         assert!(run_dump_on(&scratch, refused).expect_exit(2).err.contains("--tail"));
     }
+}
+
+#[test]
+fn grep_shows_the_matching_messages_with_an_excerpt_around_the_match() {
+    let scratch = ScratchDir::new();
+    let mut segment = Segment::new(0, 0, &[]);
+    let wide = "語".repeat(1000);
+    let payloads = [
+        b"hay".to_vec(),
+        b"a needle".to_vec(),
+        [&[b'x'; 100_000][..], b"\x1b[2J\xff\n\"needle\\\0", &[b'y'; 100_000]].concat(),
+        format!("{wide}.needle.{wide}").into_bytes(),
+    ];
+    segment.push_batch(0, &payloads);
+    segment.write(&scratch, "partitions/0");
+    let show = |flags: &str| run_dump_on(&scratch, &format!("show {flags}")).expect_exit(0);
+    let line_ends = |output: RunOutput| -> Vec<String> {
+        output.out.lines().map(|it| it.split_once(" payload ").expect(it).1.to_owned()).collect()
+    };
+    let (x, y, wide) = ("x".repeat(17), "y".repeat(22), "語".repeat(7));
+    let expected = [
+        r#"8 match at 2 "a needle""#.to_owned(),
+        format!(r#"200015 match at 100007 ..."{x}\u{{1b}}[2J\xff\n\"needle\\\0{y}"..."#),
+        format!(r#"6008 match at 3001 ..."{wide}.needle.{wide}"..."#),
+    ];
+    for flags in ["--grep needle", "--grep NEEDLE -i --messages", "--grep needle --tail 3"] {
+        assert_eq!(line_ends(show(flags)), expected, "{flags}");
+    }
+    let followed = run_dump_on(&scratch, "follow --from start --limit 3 --grep needle");
+    assert_eq!(line_ends(followed.expect_exit(0)), expected);
+    let long_match = format!(r#"200015 match at 0 "{}"..."#, "x".repeat(64));
+    assert_eq!(line_ends(show("--grep x+")), [long_match]);
+    let coloured = show("--grep needle --limit 1 --color always").out;
+    assert!(coloured.contains("\x1b[1;32mneedle\x1b[0m"), "{coloured:?}");
+
+    assert_eq!(line_ends(show("--grep ^a --payload hex")), ["8 61206e6565646c65"]);
+    assert_eq!(line_ends(show("--grep ^a --payload none")), ["8"]);
+    assert_eq!(show("--grep needle --json").json(), show("--json").json());
+    let messages = |flags| show(&format!("--messages --ndjson {flags}")).json_lines();
+    assert_eq!(messages("--grep needle"), messages("--offset 1.."));
 }

@@ -129,6 +129,7 @@ fn write_messages_as_ndjson(
             ndjson: true,
             is_in_json_array: false,
             payload_encoding: payload,
+            excerpt_pattern: None,
             journal_record_incarnation: journal,
             names,
         };

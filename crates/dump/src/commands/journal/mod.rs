@@ -142,6 +142,7 @@ fn print_messages(
             ndjson: args.json || args.ndjson,
             is_in_json_array: args.json,
             payload_encoding: args.payload.unwrap_or(PayloadEncoding::None),
+            excerpt_pattern: None,
             journal_record_incarnation: Some(part.incarnation()),
             names: part.partition.and_then(|partition| partition.names.as_deref()),
         };

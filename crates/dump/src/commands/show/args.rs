@@ -13,7 +13,8 @@ use crate::output::rows::{PayloadEncoding, RowFormat};
 /// Offset ranges are looked up in the index. So are time ranges, if the manifest guarantees
 /// increasing timestamps. Index entries are checked against the log, so a missing or invalid index
 /// is slower but never hides data. Without --messages, a batch is printed if any of its messages is
-/// selected.
+/// selected. In text, --grep implies --messages, and shows the first match in each payload unless
+/// --payload is given.
 ///
 /// A partition in a data directory includes the batches that are only in its journal, labelled
 /// "journal".
@@ -73,6 +74,7 @@ impl RowFormatArgs {
             ndjson,
             is_in_json_array: false,
             payload_encoding: payload,
+            excerpt_pattern: None,
             journal_record_incarnation: None,
             names: None,
         }

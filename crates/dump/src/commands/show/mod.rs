@@ -4,6 +4,7 @@ pub(crate) mod args;
 pub(crate) mod last_messages;
 
 use corelog_format::{Batch, Frame};
+use regex::bytes::Regex;
 
 use self::last_messages::visit_oldest_first;
 use crate::failure::Failure;
@@ -29,6 +30,8 @@ pub(crate) struct RowPrinter {
     pub(crate) rows_remaining: u64,
     /// The open JSON list, if the lines are printed as its items.
     pub(crate) json_list: Option<ListWriter>,
+    /// Whether `--payload` was given, which replaces the excerpts of `--grep`.
+    pub(crate) has_payload_option: bool,
 }
 
 /// Prints the selection from all partitions. Memory use does not grow with the output.
@@ -69,7 +72,7 @@ impl RowPrinter {
             batch.frames().filter(|frame| render::message_offset(header, frame) >= at.start_offset);
         match self.order {
             _ if self.rows_remaining == 0 => {}
-            _ if !self.format.one_row_per_message => {
+            _ if !self.format.one_row_per_message && self.excerpt_pattern().is_none() => {
                 if frames.any(|it| self.selection.matches(header, &it))
                     && self.begin_row_unless_skipped(session)?
                 {
@@ -97,6 +100,12 @@ impl RowPrinter {
         Ok(if self.rows_remaining == 0 { Flow::Stop } else { Flow::Continue })
     }
 
+    /// The pattern of `--grep`, if its matches are shown. Each line is then a message.
+    fn excerpt_pattern(&self) -> Option<&Regex> {
+        let has_excerpts = !self.format.ndjson && !self.has_payload_option;
+        self.selection.payload_must_match.as_ref().filter(|_| has_excerpts)
+    }
+
     fn print_messages<'f>(
         &mut self,
         session: &mut Session,
@@ -112,6 +121,7 @@ impl RowPrinter {
             if self.selection.matches(header, &frame) && self.begin_row_unless_skipped(session)? {
                 let (row_format, style) = (
                     RowFormat {
+                        excerpt_pattern: self.excerpt_pattern(),
                         journal_record_incarnation: at.journal_record_incarnation,
                         names: at.names,
                         ..self.format
