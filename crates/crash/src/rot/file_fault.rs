@@ -57,6 +57,8 @@ enum FileFaultKind {
     /// The file is replaced by an older version of itself.
     ReplacedByOlderVersion,
     Truncated,
+    /// The file is truncated to zero bytes.
+    Emptied,
     ZerosAppended,
     GarbageAppended,
     ReplacedByDirectory,
@@ -79,7 +81,7 @@ enum FileFaultKind {
 
 use FileFaultKind::*;
 
-const FAULT_KINDS: [(FileFaultKind, &str, &[TargetFile]); 17] = {
+const FAULT_KINDS: [(FileFaultKind, &str, &[TargetFile]); 18] = {
     const ALL_FILES: &[TargetFile] =
         &[TargetFile::Log, TargetFile::Index, TargetFile::Manifest, TargetFile::TopLevel];
     const PARTITION_FILES: &[TargetFile] =
@@ -102,6 +104,7 @@ const FAULT_KINDS: [(FileFaultKind, &str, &[TargetFile]); 17] = {
         (CopiedFromOtherPartition, "foreign", PARTITION_FILES),
         (ReplacedByOlderVersion, "stale", &[TargetFile::Log, TargetFile::Manifest]),
         (Truncated, "cut", ALL_FILES),
+        (Emptied, "emptied", ALL_FILES),
         (ZerosAppended, "zeros", ALL_FILES),
         (GarbageAppended, "garbage", ALL_FILES),
         (ReplacedByDirectory, "directory", ALL_FILES),
@@ -303,6 +306,7 @@ impl FileFault {
             }
             ReplacedByOlderVersion => roll_back_manifest(&path),
             Truncated => truncate(&path, self.seed % len()?.max(1)),
+            Emptied => truncate(&path, 0),
             ZerosAppended => truncate(&path, len()? + 1 + self.seed % 20_000),
             GarbageAppended => {
                 let mut rng = Rng::new(self.seed);
@@ -403,6 +407,7 @@ impl FileFault {
                 segment,
                 self.older_segment_version_len(owner)..u64::MAX,
             ),
+            (Emptied, TargetFile::Log) => expect.add_byte_range(owner, segment, 0..u64::MAX),
             (Truncated, TargetFile::Log) => {
                 let len = owner
                     .segment_offsets_and_lens
@@ -436,6 +441,7 @@ impl FileFault {
             | (ReplacedByOlderVersion, TargetFile::Manifest)
             | (
                 Truncated
+                | Emptied
                 | ZerosAppended
                 | GarbageAppended
                 | ReplacedByDirectory
@@ -455,6 +461,7 @@ impl FileFault {
             Missing
                 | ReplacedByOlderVersion
                 | Truncated
+                | Emptied
                 | ReplacedByDirectory
                 | ReplacedBySymlink
                 | ReplacedByFifo
