@@ -24,9 +24,9 @@ struct Args {
     /// How the writer of the data exited [default: both]
     #[arg(long)]
     ending: Option<WriterExitArg>,
-    /// Run one case, as printed in a failure report
+    /// Run this case, as printed in a failure report; repeat for several
     #[arg(long, conflicts_with_all = ["minutes", "every"])]
-    case: Option<String>,
+    case: Vec<String>,
     /// Run random cases for this many minutes
     #[arg(long, conflicts_with = "every")]
     minutes: Option<f64>,
@@ -121,13 +121,16 @@ fn run_cases_and_check_all_pass(args: &Args) -> Result<bool, Error> {
         let work = scratch.join("work");
         let mut campaign = Campaign::new(&reference, work, args.seed, args.failures)?;
         let begin = Instant::now();
-        match (&args.case, args.every) {
-            (Some(case), _) => match case.parse::<FaultCase>()? {
+        for case in &args.case {
+            match case.parse::<FaultCase>()? {
                 case if case.applies_to(&reference) => campaign.run_case(case),
                 case => return Err(format!("\"{case}\" needs --journal and shard 0 or 1").into()),
-            },
-            (None, true) => campaign.run_all_cases(print_progress)?,
-            (None, false) => {
+            }
+        }
+        match (args.case.is_empty(), args.every) {
+            (false, _) => {}
+            (true, true) => campaign.run_all_cases(print_progress)?,
+            (true, false) => {
                 let deadline =
                     time_limit.map(|time_limit| begin + time_limit / endings.len() as u32);
                 campaign.run_random_cases(
