@@ -2,5 +2,15 @@
 //!
 //! This crate serves only those programs. The compatibility promise does not cover it.
 
+pub mod completions;
+pub mod ignored_options;
+pub mod line_wrap;
+pub mod manual;
 pub mod progress;
 pub mod units;
+
+/// What `--version` prints: the release, followed by [`COMMIT`] in parentheses if that is known.
+pub const VERSION: &str = env!("CORELOG_VERSION");
+
+/// The commit that the programs were built from. It ends in `-dirty` if files had been changed.
+pub const COMMIT: Option<&str> = option_env!("CORELOG_COMMIT");

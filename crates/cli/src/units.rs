@@ -1,4 +1,4 @@
-//! Formats sizes and durations with three significant digits.
+//! Formats numbers, sizes and durations for people.
 
 use std::fmt;
 
@@ -39,13 +39,21 @@ fn in_suitable_unit(count: u64, base_unit: &str, larger: &[(u32, &str)]) -> Stri
     format!("{number} {unit}")
 }
 
-/// Formats `value` with three significant digits, or with all digits of a longer whole part.
+/// Formats `value` with three significant digits, or with all digits of a longer whole part. It
+/// has at most nine decimals.
 pub fn three_significant_digits(value: f64) -> String {
     // Rounding can add a digit, as from 9.996 to 10.0, so the rounded value's exponent decides.
     let rounded = format!("{value:.2e}");
     let exponent = rounded.split_once('e').and_then(|(_, exponent)| exponent.parse().ok());
-    let decimals = (2 - exponent.unwrap_or(2)).max(0) as usize;
+    let decimals = (2 - exponent.filter(|_| value != 0.0).unwrap_or(2)).clamp(0, 9) as usize;
     format!("{value:.decimals$}")
+}
+
+/// Returns `bytes` in the largest binary unit that divides it, such as `(4, "KiB")`.
+pub fn in_exact_binary_unit(bytes: u64) -> Option<(u64, &'static str)> {
+    let units = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
+    let unit = units.into_iter().find(|(size, _)| bytes > 0 && bytes.is_multiple_of(*size));
+    unit.map(|(size, name)| (bytes / size, name))
 }
 
 #[cfg(test)]
@@ -69,6 +77,12 @@ mod tests {
         ] {
             assert_eq!(HumanBytes(bytes).to_string(), text);
         }
+    }
+
+    #[test]
+    fn rounding_up_to_a_power_of_ten_adds_no_digit() {
+        let texts = [0.0, 0.099_96, -0.999_6, 9.996, 99.96, 1234.4].map(three_significant_digits);
+        assert_eq!(texts, ["0", "0.100", "-1.00", "10.0", "100", "1234"]);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 pub mod archive;
 pub mod block;
 pub mod broker;
+pub mod command_line;
 mod dir_snapshot;
 pub mod fifo;
 pub mod fuse;
