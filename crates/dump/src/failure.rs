@@ -47,6 +47,9 @@ pub(crate) enum Failure {
     /// An object store cannot be set up or read.
     #[error("{}", EscapedPath(Path::new(.0)))]
     ObjectStore(String),
+    /// `man` was given a name that is no command.
+    #[error("{0}")]
+    UnknownCommand(String),
     /// Standard input cannot be read.
     #[error("cannot read standard input: {0}")]
     Stdin(#[source] io::Error),
@@ -87,6 +90,7 @@ impl Failure {
                 Failure::PipeCommand { command: command.clone(), why: why.clone() }
             }
             Failure::ObjectStore(why) => Failure::ObjectStore(why.clone()),
+            Failure::UnknownCommand(why) => Failure::UnknownCommand(why.clone()),
             Failure::Stdin(source) => Failure::Stdin(copy_error(source)),
             Failure::Stdout(source) => Failure::Stdout(copy_error(source)),
         }
@@ -100,6 +104,7 @@ impl Failure {
             | Failure::FileShrank { path, .. } => Some(path),
             Failure::PipeCommand { .. }
             | Failure::ObjectStore(_)
+            | Failure::UnknownCommand(_)
             | Failure::Stdin(_)
             | Failure::Stdout(_) => None,
         }

@@ -27,17 +27,18 @@ pub use scan::walk::Verdict;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches};
+use clap::FromArgMatches;
 
-use crate::commands::args::Args;
+use crate::commands::args::{Args, program};
 use crate::commands::option_rules::Invocation;
 
 /// Runs the command given on the command line, and returns the exit code.
 pub fn main() -> ExitCode {
+    let mut program = program();
     // clap exits here: with code 2 for a usage error, and with 0 for --help and --version.
-    let matches = Args::command().get_matches();
+    let matches = program.get_matches_mut();
     let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let warnings = match Invocation::new(&matches).validate_and_collect_warnings() {
+    let warnings = match Invocation::new(&program, &matches).validate_and_collect_warnings() {
         Ok(warnings) => warnings,
         Err(failure) => return session::report_fatal_failure(&failure),
     };

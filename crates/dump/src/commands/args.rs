@@ -1,6 +1,6 @@
 //! The top-level command line: global flags and the list of commands.
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::commands::bucket::args::BucketArgs;
 use crate::commands::decode::args::DecodeArgs;
@@ -11,6 +11,7 @@ use crate::commands::hex::args::HexArgs;
 use crate::commands::journal::args::JournalArgs;
 use crate::commands::ls::args::LsArgs;
 use crate::commands::offsets::args::OffsetsArgs;
+use crate::commands::option_rules;
 use crate::commands::program_info::args::{CompletionsArgs, ManArgs, SchemaArgs};
 use crate::commands::repair::args::{IndexArgs, RepairArgs};
 use crate::commands::show::args::ShowArgs;
@@ -20,7 +21,7 @@ use crate::output::style::ColourChoice;
 
 /// Inspect and repair Corelog and Iggy segment files. Nothing is modified without --apply.
 #[derive(Debug, Parser)]
-#[command(name = "corelog-dump", version = env!("CORELOG_VERSION"), max_term_width = 100, after_help = EXIT_CODES_HELP)]
+#[command(name = "corelog-dump", version = corelog_cli::VERSION, max_term_width = 100, after_help = EXIT_CODES_HELP)]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -44,6 +45,11 @@ pub(crate) struct Args {
         hide_possible_values = true
     )]
     pub(crate) color: ColourChoice,
+}
+
+/// The command line's definition, for parsing, the help, completions and manual pages.
+pub(crate) fn program() -> clap::Command {
+    option_rules::hide_inapplicable_global_options(Args::command())
 }
 
 const EXIT_CODES_HELP: &str = "Exit codes: 0 clean, 1 damage, 2 usage or I/O error, 3 repair \
@@ -73,10 +79,8 @@ pub(crate) enum Command {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     #[test]
     fn the_command_line_definition_passes_claps_checks() {
-        super::Args::command().debug_assert();
+        super::program().debug_assert();
     }
 }

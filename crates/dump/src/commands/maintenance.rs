@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use clap_complete::Shell;
+use corelog_cli::completions::Shell;
 use corelog_format::names;
 
 use crate::commands::job::report_discovery_problems;

@@ -7,14 +7,14 @@
 
 use std::path::PathBuf;
 
-use clap::ArgMatches;
-use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Command};
+use corelog_cli::ignored_options::{GivenOptions, Rule};
 
 use crate::failure::Failure;
 use crate::output::{destination, protected_paths};
 use crate::source::input;
 
-use ArgumentRole::{AlwaysApplies, IgnoredIf, InputPath, OutputPath};
+use ArgumentRole::{AlwaysApplies, IgnoredIf, InputPath, NeverApplies, OutputPath};
 
 /// How an argument takes effect.
 enum ArgumentRole {
@@ -27,16 +27,18 @@ enum ArgumentRole {
     /// The option is ignored if the function returns true. The text is the end of the resulting
     /// warning.
     IgnoredIf(fn(&Invocation<'_>) -> bool, &'static str),
+    /// A global option that the command always ignores, with this warning. Its help omits it.
+    NeverApplies(&'static str),
 }
 
-/// A comma-separated list of commands, a comma-separated list of argument ids, and the role of
-/// those arguments. All matching rows apply.
+/// A comma-separated list of commands, a comma-separated list of [argument names](name_of), and
+/// the role of those arguments. The first row by which an option is ignored gives its warning.
 type ArgumentRule = (&'static str, &'static str, ArgumentRole);
 
 const COMMANDS_WITH_MESSAGE_FILTERS: &str = "show,follow,stats,extract";
 /// The commands that open no segment, index or journal.
 const COMMANDS_WITHOUT_FILES: &str = "bucket,decode,schema,completions,man";
-const NOT_APPLICABLE: ArgumentRole = IgnoredIf(|_| true, "has no effect on this command; omit it");
+const NOT_APPLICABLE: ArgumentRole = NeverApplies("has no effect on this command; omit it");
 
 const ARGUMENT_RULES: &[ArgumentRule] = &[
     // Paths.
@@ -51,11 +53,11 @@ const ARGUMENT_RULES: &[ArgumentRule] = &[
     ("extract", "output", OutputPath),
     ("stats", "svg", OutputPath),
     // Global options. `--color` causes a warning only with the value `always`.
-    (COMMANDS_WITHOUT_FILES, "no_mmap,direct", NOT_APPLICABLE),
+    (COMMANDS_WITHOUT_FILES, "no-mmap,direct", NOT_APPLICABLE),
     (
         "ls,show,follow,hex,stats,offsets,diff,extract,verify,journal,repair,index check,\
          index rebuild,index show",
-        "no_mmap",
+        "no-mmap",
         AlwaysApplies,
     ),
     ("follow,offsets", "direct", AlwaysApplies),
@@ -70,7 +72,7 @@ const ARGUMENT_RULES: &[ArgumentRule] = &[
     (
         "repair",
         "direct",
-        IgnoredIf(|_| true, "has no effect on repair; use verify --direct to check the files"),
+        NeverApplies("has no effect on repair; use verify --direct to check the files"),
     ),
     (
         "index rebuild",
@@ -111,12 +113,12 @@ const ARGUMENT_RULES: &[ArgumentRule] = &[
     ),
     // Selection options.
     ("ls,show,follow,stats,offsets,extract,verify", "stream,topic,partition", AlwaysApplies),
-    (COMMANDS_WITH_MESSAGE_FILTERS, "id,key,grep,not_grep", AlwaysApplies),
+    (COMMANDS_WITH_MESSAGE_FILTERS, "id,key,grep,not-grep", AlwaysApplies),
     (
         COMMANDS_WITH_MESSAGE_FILTERS,
-        "ignore_case",
+        "ignore-case",
         IgnoredIf(
-            |it| !it.has_any_option("grep,not_grep"),
+            |it| !it.has_any_option("grep,not-grep"),
             "applies only to --grep and --not-grep; add one",
         ),
     ),
@@ -178,7 +180,7 @@ const ARGUMENT_RULES: &[ArgumentRule] = &[
     ("journal", "records,messages,incarnation,payload,ndjson", AlwaysApplies),
     ("bucket", "verify,segments,incarnation", AlwaysApplies),
     ("repair,index rebuild", "apply", AlwaysApplies),
-    ("repair", "ignore_bucket", AlwaysApplies),
+    ("repair", "ignore-bucket", AlwaysApplies),
     ("index show", "ndjson", AlwaysApplies),
     ("decode", "wire_type,hex", AlwaysApplies),
     ("schema", "output", AlwaysApplies),
@@ -197,30 +199,45 @@ fn is_output(effect: &ArgumentRole) -> bool {
     matches!(effect, OutputPath)
 }
 
-/// The argument ids of `command`, each with its role.
+/// The long name of an option, or the id of a positional argument.
+fn name_of(argument: &Arg) -> &str {
+    argument.get_long().unwrap_or(argument.get_id().as_str())
+}
+
+/// The argument names of `command`, each with its role.
 fn argument_roles_of_command(
     command: &str,
 ) -> impl Iterator<Item = (&'static str, &'static ArgumentRole)> {
     let rows = ARGUMENT_RULES
         .iter()
         .filter(move |(commands, ..)| commands.split(',').any(|it| it == command));
-    rows.flat_map(|(_, ids, effect)| ids.split(',').map(move |id| (id, effect)))
+    rows.flat_map(|(_, names, effect)| names.split(',').map(move |name| (name, effect)))
+}
+
+/// Hides each global option from the help of the commands that always ignore it.
+pub(crate) fn hide_inapplicable_global_options(program: Command) -> Command {
+    fn hide_below(parent: Command, prefix: &str, globals: &[Arg]) -> Command {
+        parent.mut_subcommands(|command| {
+            let name = format!("{prefix}{}", command.get_name());
+            let never_applies = |global: &&Arg| {
+                argument_roles_of_command(&name)
+                    .any(|(it, role)| it == name_of(global) && matches!(role, NeverApplies(_)))
+            };
+            // A command's own definition of an option replaces the global one.
+            let hidden = globals.iter().filter(never_applies).map(|it| it.clone().hide(true));
+            hide_below(command.args(hidden), &format!("{name} "), globals)
+        })
+    }
+    let globals: Vec<_> = program.get_arguments().cloned().collect();
+    hide_below(program, "", &globals)
 }
 
 /// A command with the arguments that the user has typed.
-pub(crate) struct Invocation<'a> {
-    command: String,
-    matches: &'a ArgMatches,
-}
+pub(crate) struct Invocation<'a>(GivenOptions<'a>);
 
 impl<'a> Invocation<'a> {
-    pub(crate) fn new(mut matches: &'a ArgMatches) -> Invocation<'a> {
-        let mut words = Vec::new();
-        while let Some((word, inner)) = matches.subcommand() {
-            words.push(word);
-            matches = inner;
-        }
-        Invocation { command: words.join(" "), matches }
+    pub(crate) fn new(program: &'a Command, matches: &'a ArgMatches) -> Invocation<'a> {
+        Invocation(GivenOptions::new(program, matches))
     }
 
     /// Fails if writing an output could harm stored data. Otherwise returns warnings about ignored
@@ -231,39 +248,41 @@ impl<'a> Invocation<'a> {
         for output in self.path_arguments(is_output) {
             misplaced.extend(protected_paths::check_output_path_is_safe(&output, &inputs)?);
         }
-        let ignored =
-            argument_roles_of_command(&self.command).filter_map(|(id, effect)| match effect {
-                IgnoredIf(is_ignored, why) if self.is_option_requested(id) && is_ignored(self) => {
-                    Some(format!("warning: --{} {why}", id.replace('_', "-")))
-                }
-                _ => None,
-            });
+        let ignored = self.0.ignored(&self.rules());
+        let ignored = ignored.iter().flat_map(|(flags, why)| {
+            flags.iter().map(move |flag| format!("warning: {flag} {why}"))
+        });
         Ok(ignored
             .chain(misplaced)
             .chain(protected_paths::check_stdout_redirect_is_safe(&inputs)?)
             .collect())
     }
 
-    fn is_option_requested(&self, id: &str) -> bool {
-        if id == "color" { self.has_value(id, "always") } else { self.has_any_option(id) }
+    fn rules(&self) -> Vec<Rule<'static>> {
+        let rules =
+            argument_roles_of_command(&self.0.command_name).map(|(name, role)| match role {
+                _ if name == "color" && !self.has_value(name, "always") => (name, false, ""),
+                IgnoredIf(is_ignored, why) => {
+                    (name, self.has_any_option(name) && is_ignored(self), *why)
+                }
+                NeverApplies(why) => (name, true, *why),
+                AlwaysApplies | InputPath | OutputPath => (name, false, ""),
+            });
+        rules.collect()
     }
 
-    /// Whether any of the comma-separated `ids` was given on the command line. Ids that the command
-    /// does not define are allowed.
-    fn has_any_option(&self, ids: &str) -> bool {
-        ids.split(',').any(|id| {
-            self.matches.ids().any(|present| present == id)
-                && self.matches.value_source(id) == Some(ValueSource::CommandLine)
-        })
+    fn has_any_option(&self, names: &str) -> bool {
+        self.0.contains_any(names)
     }
 
     fn has_value(&self, id: &str, value: &str) -> bool {
-        self.matches.get_raw(id).into_iter().flatten().any(|raw| raw == value)
+        self.0.matches.get_raw(id).into_iter().flatten().any(|raw| raw == value)
     }
 
     fn path_arguments(&self, is_wanted: fn(&ArgumentRole) -> bool) -> Vec<PathBuf> {
-        let ids = argument_roles_of_command(&self.command).filter(|(_, effect)| is_wanted(effect));
-        ids.filter_map(|(id, _)| self.matches.get_raw(id)).flatten().map(PathBuf::from).collect()
+        let ids =
+            argument_roles_of_command(&self.0.command_name).filter(|(_, effect)| is_wanted(effect));
+        ids.filter_map(|(id, _)| self.0.matches.get_raw(id)).flatten().map(PathBuf::from).collect()
     }
 }
 
@@ -271,10 +290,8 @@ impl<'a> Invocation<'a> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use clap::{Command, CommandFactory};
-
     use super::*;
-    use crate::commands::args::Args;
+    use crate::commands::args::program;
 
     /// Collects every argument of every subcommand of `parent` into `all`, as `command: id`.
     fn collect_arguments(parent: &Command, prefix: &str, all: &mut BTreeSet<String>) {
@@ -284,14 +301,14 @@ mod tests {
                 collect_arguments(command, &format!("{name} "), all);
                 continue;
             }
-            let ids = command.get_arguments().map(|it| it.get_id()).filter(|id| *id != "help");
+            let ids = command.get_arguments().map(name_of).filter(|id| *id != "help");
             all.extend(ids.map(|id| format!("{name}: {id}")));
         }
     }
 
     #[test]
     fn the_argument_rules_list_exactly_the_arguments_that_each_command_defines() {
-        let (mut program, mut defined) = (Args::command(), BTreeSet::new());
+        let (mut program, mut defined) = (program(), BTreeSet::new());
         program.build();
         collect_arguments(&program, "", &mut defined);
         let commands = ARGUMENT_RULES.iter().flat_map(|(commands, ..)| commands.split(','));

@@ -2,6 +2,8 @@
 
 use std::fmt::{self, Display};
 
+pub(crate) use corelog_cli::line_wrap::wrap_lines;
+
 /// The width that tables and reports are laid out for.
 pub(crate) const LINE_WIDTH_MAX: usize = 120;
 
@@ -24,17 +26,4 @@ impl Display for WrappedLine {
         wrap_lines(details, LINE_WIDTH_MAX - CONTINUATION_LINE_INDENT)
             .try_for_each(|line| write!(f, "\n{:CONTINUATION_LINE_INDENT$}{line}", ""))
     }
-}
-
-/// Splits `text` into lines of at most `width` characters, if possible after a clause or a word.
-pub(crate) fn wrap_lines(text: &str, width: usize) -> impl Iterator<Item = &str> {
-    let mut rest = Some(text);
-    std::iter::from_fn(move || {
-        let text = rest.take()?;
-        let Some((limit, _)) = text.char_indices().nth(width) else { return Some(text) };
-        let space_in = |gap: &str| Some(text[..limit].rfind(gap)? + gap.len() - 1);
-        let space = ["; ", ", ", " "].into_iter().find_map(space_in);
-        rest = Some(&text[space.map_or(limit, |at| at + 1)..]);
-        Some(&text[..space.unwrap_or(limit)])
-    })
 }

@@ -1,7 +1,11 @@
 //! Tests the program's built-in documentation: shell completions, manual pages, and help with an
 //! example for each command.
 
+use corelog_testkit::command_line::{self, Help};
+
 use crate::support::{dump, dump_command};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_corelog-dump");
 
 /// The command-line words of every command.
 const COMMANDS: [&[&str]; 20] = [
@@ -57,7 +61,6 @@ fn help_wraps_to_the_terminal() {
     }
 }
 
-/// Only the bash script is also executed, because bash is always installed.
 #[test]
 fn shell_completions_list_every_command() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
@@ -66,14 +69,24 @@ fn shell_completions_list_every_command() {
             assert!(script.contains(words[words.len() - 1]), "{shell}: {words:?}");
         }
     }
-    let script = dump(["completions", "bash"]).expect_exit(0).out;
-    // The generator chooses the completion function's name, so look it up.
-    let request = format!(
-        "{script}\nCOMP_WORDS=(corelog-dump ver); COMP_CWORD=1\n\
-         function=$(complete -p corelog-dump | sed 's/.*-F \\([^ ]*\\).*/\\1/')\n\
-         \"$function\" corelog-dump ver corelog-dump; echo \"${{COMPREPLY[@]}}\""
-    );
-    let output =
-        std::process::Command::new("bash").arg("-c").arg(request).output().expect("bash runs");
-    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), "verify", "{output:?}");
+}
+
+#[test]
+fn bash_completes_every_command() {
+    command_line::assert_bash_completes_every_command(PROGRAM);
+}
+
+#[test]
+fn the_manual_describes_every_option() {
+    command_line::assert_manual_describes_every_option(PROGRAM);
+}
+
+#[test]
+fn the_help_omits_global_options_that_a_command_ignores_but_still_accepts() {
+    let lists = |command, option| Help::of(PROGRAM, command).options.iter().any(|it| it == option);
+    assert!(lists("ls", "--wide") && lists("index check", "--direct"));
+    assert!(!lists("index check", "--wide") && !lists("schema", "--direct"));
+    for args in [["--direct", "schema", "ls"], ["schema", "ls", "--direct"]] {
+        assert!(dump(args).expect_exit(0).err.contains("warning: --direct"), "{args:?}");
+    }
 }

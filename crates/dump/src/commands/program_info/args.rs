@@ -1,7 +1,7 @@
 //! Arguments of `schema`, `completions` and `man`.
 
 use clap::{Args, ValueEnum};
-use clap_complete::Shell;
+use corelog_cli::completions::Shell;
 
 /// Print the JSON Schema of a command's output.
 ///

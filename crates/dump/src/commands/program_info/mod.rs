@@ -4,13 +4,12 @@
 pub(crate) mod args;
 
 use std::io::Write;
-use std::path::Path;
 
-use clap::CommandFactory;
-use clap_complete::Shell;
+use corelog_cli::completions::{self, Shell};
+use corelog_cli::manual;
 use serde_json::{Value, json};
 
-use crate::commands::args::Args;
+use crate::commands::args::program;
 use crate::commands::program_info::args::JsonOutputKind;
 use crate::failure::Failure;
 use crate::session::Session;
@@ -96,24 +95,11 @@ pub(crate) fn print_schema(session: &mut Session, output: JsonOutputKind) -> Res
 }
 
 pub(crate) fn print_completions(session: &mut Session, shell: Shell) -> Result<(), Failure> {
-    // `generate` panics on a write error, so write to memory first.
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Args::command(), "corelog-dump", &mut script);
-    Ok(session.out.write_all(&script)?)
+    Ok(session.out.write_all(completions::script(program(), shell).as_bytes())?)
 }
 
 /// Prints the manual page of the program, or of the command that these words name.
 pub(crate) fn print_man_page(session: &mut Session, words: &[String]) -> Result<(), Failure> {
-    let mut command = Args::command();
-    command.build();
-    for word in words {
-        command = match command.find_subcommand(word) {
-            Some(found) => found.clone(),
-            None => {
-                let why = "unknown command; see corelog-dump --help";
-                return Err(Failure::unusable_path(Path::new(word), why));
-            }
-        };
-    }
-    Ok(clap_mangen::Man::new(command).render(&mut session.out)?)
+    let page = manual::page(program(), words).map_err(Failure::UnknownCommand)?;
+    Ok(session.out.write_all(page.as_bytes())?)
 }
