@@ -74,12 +74,13 @@ impl RecentThroughput {
 impl fmt::Display for RecentThroughput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some((bytes, messages)) = self.bytes_and_messages_per_s() else { return Ok(()) };
-        let digits = if bytes < 10e6 { 1 } else { 0 };
+        // Each limit is the smallest value that would be rounded up to a longer number.
+        let digits = if bytes < 9.95e6 { 1 } else { 0 };
         write!(f, ", {:.digits$} MB/s", bytes / 1e6)?;
         match messages {
             0.0 => f.write_str(" (raw)"),
-            few if few < 10e3 => write!(f, ", {few:.0} messages/s"),
-            some if some < 10e6 => write!(f, ", {:.0} k messages/s", some / 1e3),
+            few if few < 9999.5 => write!(f, ", {few:.0} messages/s"),
+            some if some < 9999.5e3 => write!(f, ", {:.0} k messages/s", some / 1e3),
             many => write!(f, ", {:.1} M messages/s", many / 1e6),
         }
     }
@@ -106,6 +107,7 @@ mod tests {
         // The first samples are now more than a second old, so the window starts at 500 ms.
         assert_eq!(sample(1500, 100_000_000, 1_000_000), ", 500 MB/s, 1005 k messages/s");
         assert_eq!(sample(2500, 2_500_000, 20_000_000), ", 2.5 MB/s, 20.0 M messages/s");
-        assert_eq!(sample(3500, 0, 0), "");
+        assert_eq!(sample(3500, 9_960_000, 9_999_600), ", 10 MB/s, 10.0 M messages/s");
+        assert_eq!(sample(4500, 0, 0), "");
     }
 }

@@ -12,7 +12,6 @@ use crate::check::Mismatch;
 use crate::engine_adapter::EngineError;
 use crate::interrupt::Interrupted;
 use crate::place::PlaceError;
-use crate::stats::format_three_significant_digits;
 
 /// The reason why a run could not be finished.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +23,7 @@ pub(crate) enum RunError {
     #[error(
         "at this --rate, appends are {} s apart, which is longer than --duration; raise one of \
          them, or lower {flags_to_lower}",
-        format_three_significant_digits(*.interval_s)
+        corelog_cli::units::three_significant_digits(*.interval_s)
     )]
     RateTooLow { interval_s: f64, flags_to_lower: &'static str },
     /// The working directory could not be used.

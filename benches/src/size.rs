@@ -4,6 +4,7 @@
 use std::str::FromStr;
 
 use bytesize::ByteSize;
+use corelog_cli::units::in_exact_binary_unit;
 use corelog_format::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
 
 /// A number of bytes as a user writes it: `4096`, `64KiB`, `2G`.
@@ -46,23 +47,10 @@ pub fn journal_bytes(text: &str) -> Result<usize, String> {
 const SIZE_SYNTAX_HINT: &str =
     "use a value such as 4096, 64KiB (powers of 1024) or 2G (powers of 1000)";
 
-/// Formats a size in the largest decimal unit that does not exceed it, such as `1.05 MB`.
-pub(crate) fn format_bytes(bytes: u64) -> String {
-    const UNITS: [(&str, u64); 4] =
-        [("TB", 1_000_000_000_000), ("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1000)];
-    match UNITS.iter().find(|(_, unit)| bytes >= *unit) {
-        Some((name, unit)) => format!("{:.2} {name}", bytes as f64 / *unit as f64),
-        None => format!("{bytes} B"),
-    }
-}
-
 /// Formats a block size in the largest binary unit that divides it, such as `4 KiB`.
 pub(crate) fn format_block_size(bytes: u64) -> String {
-    const UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-    match UNITS.iter().find(|(_, unit)| bytes >= *unit && bytes.is_multiple_of(*unit)) {
-        Some((name, unit)) => format!("{} {name}", bytes / unit),
-        None => format!("{bytes} B"),
-    }
+    let (count, unit) = in_exact_binary_unit(bytes).unwrap_or((bytes, "B"));
+    format!("{count} {unit}")
 }
 
 #[cfg(test)]
@@ -113,10 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_formatted_with_a_suitable_unit() {
-        assert_eq!(format_bytes(999), "999 B");
-        assert_eq!(format_bytes(1_048_256), "1.05 MB");
-        assert_eq!(format_bytes(4_500_000_000), "4.50 GB");
+    fn block_sizes_are_formatted_exactly() {
         assert_eq!(format_block_size(4096), "4 KiB");
         assert_eq!(format_block_size(1 << 20), "1 MiB");
         assert_eq!(format_block_size(1_500), "1500 B");

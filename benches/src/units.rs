@@ -1,6 +1,6 @@
 //! Formats numbers and times for all reports, so that a value looks the same in each of them.
 
-use crate::stats::format_three_significant_digits;
+use corelog_cli::units::three_significant_digits;
 
 /// Formats a number with thousands separators and, unless it is whole, at least three significant
 /// digits.
@@ -8,11 +8,8 @@ pub(crate) fn format_number(value: f64) -> String {
     if !value.is_finite() {
         return "\u{2013}".to_owned();
     }
-    let plain = if value.fract() == 0.0 {
-        format!("{value:.0}")
-    } else {
-        format_three_significant_digits(value)
-    };
+    let plain =
+        if value.fract() == 0.0 { format!("{value:.0}") } else { three_significant_digits(value) };
     let (whole, rest) = plain.split_once('.').map_or((&plain[..], None), |(a, b)| (a, Some(b)));
     let (sign, digits) = whole.strip_prefix('-').map_or(("", whole), |digits| ("-", digits));
     let mut grouped = sign.to_owned();

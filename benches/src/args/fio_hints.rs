@@ -4,24 +4,12 @@
 use std::env;
 
 use clap::error::{ContextKind, ErrorKind};
-use clap::{CommandFactory, FromArgMatches};
+use clap::{ArgMatches, Command};
 
-use super::{Cli, ExplicitOptions};
-
-impl Cli {
-    /// Parses the command line, or exits with a usage error.
-    pub(crate) fn parse_with_fio_hints() -> (Cli, ExplicitOptions) {
-        Cli::try_parse_with_explicit_options()
-            .unwrap_or_else(|error| error_with_fio_hint(&error).unwrap_or(error).exit())
-    }
-
-    fn try_parse_with_explicit_options() -> Result<(Cli, ExplicitOptions), clap::Error> {
-        let mut program = Cli::command();
-        let matches = program.try_get_matches_from_mut(env::args_os())?;
-        let (name, options) = matches.subcommand().expect("a command is required");
-        let command = program.find_subcommand(name).expect("the command was matched");
-        Ok((Cli::from_arg_matches(&matches)?, ExplicitOptions::new(command, options)))
-    }
+/// Parses the command line, or exits with a usage error.
+pub(crate) fn parse_with_fio_hints(program: &mut Command) -> ArgMatches {
+    let matches = program.try_get_matches_from_mut(env::args_os());
+    matches.unwrap_or_else(|error| error_with_fio_hint(&error).unwrap_or(error).exit())
 }
 
 fn error_with_fio_hint(error: &clap::Error) -> Option<clap::Error> {

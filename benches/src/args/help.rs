@@ -1,6 +1,7 @@
-//! What `-h` shows: the common options, and examples that fit 80 columns.
+//! What the help shows: the common options, and examples that fit 80 columns.
 
 use clap::Arg;
+use corelog_cli::ignored_options::is_listed;
 
 pub(super) const RUN_SHORT_HELP_OPTIONS: &str =
     "dir keep json html verbose partitions total duration rate batch-messages message-size ack";
@@ -8,10 +9,22 @@ pub(super) const RUN_SHORT_HELP_OPTIONS: &str =
 pub(super) const CRASH_SHORT_HELP_OPTIONS: &str =
     "dir keep json lives batches shards partitions batch-messages message-size ack journal";
 
+/// The topic options that `crash` refuses or always ignores.
+pub(super) const CRASH_INAPPLICABLE_OPTIONS: &str =
+    "retention-* flush-after messages-required-to-save size-of-messages-required-to-save";
+
+/// Hides these options from both `-h` and `--help`.
+pub(super) fn hide_options(list: &'static str) -> impl Fn(Arg) -> Arg {
+    move |arg| {
+        let is_hidden = arg.get_long().is_some_and(|name| is_listed(list, name));
+        arg.hide(is_hidden)
+    }
+}
+
 /// Hides all options but the `common` ones from `-h`. `--help` still lists them.
 pub(super) fn limit_short_help_to(common: &'static str) -> impl Fn(Arg) -> Arg {
     move |arg| {
-        let is_tuning = arg.get_long().is_some_and(|name| common.split(' ').all(|it| it != name));
+        let is_tuning = arg.get_long().is_some_and(|name| !is_listed(common, name));
         arg.hide_short_help(is_tuning)
     }
 }

@@ -3,8 +3,7 @@
 //! Released command lines must keep working, so such an option causes a warning and not an error.
 //! Each command has a table that lists all of its options, so a new option must be classified.
 
-use clap::ArgMatches;
-use clap::parser::ValueSource;
+use corelog_cli::ignored_options::{GivenOptions, Rule};
 
 use super::{MicroBenchCompareArgs, RawIoBaselineArgs, RunArgs, VerifyArgs};
 use crate::ceiling::sweep::measurement_bytes;
@@ -12,18 +11,13 @@ use crate::engine_adapter::Ack;
 use crate::run::Settings;
 use crate::run::preset::RoundStep;
 
-/// A space-separated list of options, whether they are ineffective in this invocation, and the
-/// warning that gives the reason and the remedy.
-type IneffectiveOptionRule<'a> = (&'a str, bool, &'a str);
-
 /// Returns a rule for options that never cause a warning: they always take effect or are rejected.
-const fn rule_for_always_effective_options(options: &str) -> IneffectiveOptionRule<'_> {
+const fn rule_for_always_effective_options(options: &str) -> Rule<'_> {
     (options, false, "")
 }
 
-const COMMON_OPTIONS: IneffectiveOptionRule<'_> =
-    rule_for_always_effective_options("dir keep quiet json");
-const ENGINE_OPTIONS: IneffectiveOptionRule<'_> =
+const COMMON_OPTIONS: Rule<'_> = rule_for_always_effective_options("dir keep quiet json");
+const ENGINE_OPTIONS: Rule<'_> =
     rule_for_always_effective_options("runtime shards seed journal journal-bytes");
 
 const WORKLOAD_OPTIONS: &str = "partitions batch-messages message-size headers ack producers in-flight \
@@ -33,20 +27,11 @@ const WORKLOAD_OPTIONS: &str = "partitions batch-messages message-size headers a
 const RUN_WORKLOAD_OPTIONS: &str = "verify total warm-up entropy shuffle skew consumers tail catch-up \
                             poll-size ceiling-block ceiling-depth";
 
-/// The long options of a command, and whether each was on the command line.
+/// The options on the command line.
 #[derive(Debug)]
-pub(crate) struct ExplicitOptions(Vec<(String, bool)>);
+pub(crate) struct ExplicitOptions<'a>(pub(crate) GivenOptions<'a>);
 
-impl ExplicitOptions {
-    pub(super) fn new(command: &clap::Command, matches: &ArgMatches) -> ExplicitOptions {
-        let option = |arg: &clap::Arg| {
-            let name = arg.get_long().filter(|name| *name != "help")?;
-            let source = matches.value_source(arg.get_id().as_str());
-            Some((name.to_owned(), source == Some(ValueSource::CommandLine)))
-        };
-        ExplicitOptions(command.get_arguments().filter_map(option).collect())
-    }
-
+impl ExplicitOptions<'_> {
     /// Returns the warnings for the `run` command. `runs` holds the settings of each run that the
     /// command performs, and `is_quiet` is true if it prints no text report.
     pub(crate) fn run_warnings(
@@ -186,27 +171,13 @@ impl ExplicitOptions {
 
     /// Returns one warning per rule that applies to an option on the command line. Each option
     /// appears in at most one warning.
-    fn warnings(&self, rules: &[IneffectiveOptionRule<'_>]) -> Vec<String> {
-        let mut named: Vec<(&str, Vec<String>)> = Vec::new();
-        for (option, is_given) in &self.0 {
-            let lists = |rule: &&IneffectiveOptionRule<'_>| {
-                rule.0.split_whitespace().any(|name| name == option)
-            };
-            debug_assert!(rules.iter().any(|rule| lists(&rule)), "--{option} has no rule");
-            let Some((.., why)) = rules.iter().filter(lists).find(|rule| *is_given && rule.1)
-            else {
-                continue;
-            };
-            match named.iter_mut().find(|(other, _)| other == why) {
-                Some((_, options)) => options.push(format!("--{option}")),
-                None => named.push((why, vec![format!("--{option}")])),
-            }
-        }
-        named.iter().map(|(why, options)| format!("{}: {why}", options.join(", "))).collect()
+    fn warnings(&self, rules: &[Rule<'_>]) -> Vec<String> {
+        let ignored = self.0.ignored(rules);
+        ignored.iter().map(|(flags, why)| format!("{}: {why}", flags.join(", "))).collect()
     }
 }
 
-fn acknowledgement_rules(settings: &Settings) -> [IneffectiveOptionRule<'static>; 2] {
+fn acknowledgement_rules(settings: &Settings) -> [Rule<'static>; 2] {
     let (ack, enforce_fsync) = (settings.ack, settings.log.enforce_fsync);
     [
         (

@@ -19,13 +19,14 @@ mod verify;
 mod work_dir;
 
 use clap::{Parser, Subcommand};
-use clap_complete::Shell;
+use corelog_cli::completions::Shell;
 
 pub(crate) use self::block_size::BlockSize;
 pub(crate) use self::compare::{
     CompareArgs, DoctorArgs, FileList, MicroBenchCompareArgs, ReportArgs, SchemaArgs,
 };
 pub(crate) use self::crash::CrashArgs;
+pub(crate) use self::fio_hints::parse_with_fio_hints;
 pub(crate) use self::ineffective_options::ExplicitOptions;
 pub(crate) use self::output::OutputArgs;
 pub(crate) use self::percentiles::Percentiles;
@@ -38,7 +39,7 @@ use crate::crash::ChildArgs;
 
 /// Benchmark Corelog against the raw I/O baseline of the same disk, in one run
 #[derive(Debug, Parser)]
-#[command(name = "corelog-bench", version = env!("CORELOG_VERSION"), max_term_width = 100)]
+#[command(name = "corelog-bench", version = corelog_cli::VERSION, max_term_width = 100)]
 #[command(after_help = help::PROGRAM_EXAMPLES)]
 pub(crate) struct Cli {
     #[command(subcommand)]
@@ -59,6 +60,7 @@ pub(crate) enum Command {
     ///
     /// Exit status: 0 success, 1 missing or different data, 2 usage or I/O error, 130 interrupted.
     #[command(after_help = help::CRASH_EXAMPLES, mut_args = help::limit_short_help_to(help::CRASH_SHORT_HELP_OPTIONS))]
+    #[command(mut_args = help::hide_options(help::CRASH_INAPPLICABLE_OPTIONS))]
     Crash(CrashArgs),
     /// Verify every byte and checksum in the files that --keep left, without the engine
     ///

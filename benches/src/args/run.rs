@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use corelog::machine::{Resources, Runtime};
+use corelog_cli::units::HumanBytes;
 use corelog_format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN};
 
 use super::journal::JournalArgs;
@@ -368,7 +369,7 @@ fn check_shard_count(shards: u16, cpus: usize, memory_bytes: usize) -> Result<()
     if usize::from(shards) <= most {
         return Ok(());
     }
-    let memory = crate::size::format_bytes(memory_bytes as u64);
+    let memory = HumanBytes(memory_bytes as u64);
     Err(format!("{cpus} CPUs and {memory} of memory allow at most {most} shards; lower --shards"))
 }
 

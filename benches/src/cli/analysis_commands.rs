@@ -87,7 +87,7 @@ fn validate_run_result(path: &Path, json: Value) -> Result<Value, String> {
 /// Runs `corelog-bench moved`, which compares microbenchmark results.
 pub(crate) fn compare_microbenchmarks(
     args: &MicroBenchCompareArgs,
-    given: &ExplicitOptions,
+    given: &ExplicitOptions<'_>,
 ) -> Result<ExitCode, Box<dyn Error>> {
     let read = |files: &FileList| -> Result<Vec<Value>, String> {
         let paths = json_files(files)?;

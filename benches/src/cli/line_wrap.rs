@@ -1,5 +1,7 @@
 //! Wraps the lines of text reports.
 
+use corelog_cli::line_wrap::{LongWords, split_line};
+
 use crate::report::Detail;
 
 /// The width of a default terminal, which the reports of `run` and `compare` fit.
@@ -24,30 +26,15 @@ pub(super) fn table_width(detail: Detail) -> usize {
 pub(super) fn wrap(text: &str, columns: usize) -> String {
     let mut wrapped = String::new();
     for line in text.lines() {
-        let line: Vec<_> =
-            line.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect();
-        let padding = line.windows(2).take(LABEL_WIDTH_MAX).rposition(|pair| pair == [' ', ' ']);
-        let indent = padding.map_or(0, |at| at + 2) + 2;
-        let (mut rest, mut width) = (&line[..], columns);
-        while let Some(at) = break_point(rest, width) {
-            wrapped.extend(&rest[..at]);
-            wrapped.push('\n');
-            wrapped.push_str(&" ".repeat(indent));
-            (rest, width) = (&rest[at + 1..], columns - indent);
+        let line = line.replace(char::is_control, "\u{fffd}");
+        let start: Vec<_> = line.chars().take(LABEL_WIDTH_MAX + 1).collect();
+        let indent = start.windows(2).rposition(|pair| pair == [' ', ' ']).map_or(2, |at| at + 4);
+        let mut split = split_line(&line, columns, LongWords::Keep);
+        while let (first, Some(rest)) = split {
+            wrapped += &format!("{first}\n{:indent$}", "");
+            split = split_line(rest, columns - indent, LongWords::Keep);
         }
-        wrapped.extend(rest);
-        wrapped.push('\n');
+        wrapped += &format!("{}\n", split.0);
     }
     wrapped
-}
-
-/// The space at which to break a line that is longer than `width`. The end of a clause is
-/// preferred, which keeps a number with its unit.
-fn break_point(line: &[char], width: usize) -> Option<usize> {
-    if line.len() <= width {
-        return None;
-    }
-    let is_space = |at: &usize| line[*at] == ' ';
-    let clause = (width / 2..=width).rfind(|at| is_space(at) && ",;:.".contains(line[at - 1]));
-    clause.or_else(|| (1..=width).rfind(is_space)).or_else(|| (width..line.len()).find(is_space))
 }

@@ -11,13 +11,15 @@ use std::slice;
 use std::thread;
 use std::time::SystemTime;
 
+use clap::{CommandFactory, FromArgMatches};
 use corelog::Limits;
 use corelog::machine::{Resources, Runtime, raise_soft_limits};
+use corelog_cli::ignored_options::GivenOptions;
 use serde_json::json;
 
 use crate::args::{
     BlockSize, Cli, Command, CrashArgs, ExplicitOptions, OutputArgs, Percentiles,
-    RawIoBaselineArgs, RunArgs, VerifyArgs, WorkDirArgs,
+    RawIoBaselineArgs, RunArgs, VerifyArgs, WorkDirArgs, parse_with_fio_hints,
 };
 use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
 use crate::cli::line_wrap::{NARROW, table_width};
@@ -52,7 +54,10 @@ const NOTHING_MEASURED_NOTICE: &str = "interrupted before anything was measured"
 
 /// Parses the command line and runs the selected command.
 pub fn main() -> ExitCode {
-    let (cli, given) = Cli::parse_with_fio_hints();
+    let mut program = Cli::command();
+    let matches = parse_with_fio_hints(&mut program);
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let given = ExplicitOptions(GivenOptions::new(&program, &matches));
     let done = match cli.command {
         Command::Run(args) => match args.preset {
             Preset::Sweep => run_benchmark_series::<run::sweep::SweepPoint>(&args, &given),
@@ -71,7 +76,7 @@ pub fn main() -> ExitCode {
         Command::Report(args) => analysis_commands::write_html_report(&args),
         Command::Schema(args) => documentation_commands::print_schema(&args),
         Command::Completions { shell } => documentation_commands::print_completions(shell),
-        Command::Man { command } => documentation_commands::print_man_page(command.as_deref()),
+        Command::Man { command } => documentation_commands::print_man_page(command.as_slice()),
     };
     match done {
         Ok(code) => code,
@@ -94,7 +99,7 @@ fn exit_code(error: &(dyn Error + 'static)) -> u8 {
 
 fn run_engine_benchmark(
     args: &RunArgs,
-    given: &ExplicitOptions,
+    given: &ExplicitOptions<'_>,
 ) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let mut settings = args.settings(cpus)?;
@@ -145,7 +150,7 @@ fn run_engine_benchmark(
 /// Runs a preset that consists of several runs.
 fn run_benchmark_series<R: SeriesRow>(
     args: &RunArgs,
-    given: &ExplicitOptions,
+    given: &ExplicitOptions<'_>,
 ) -> Result<ExitCode, Box<dyn Error>> {
     if args.work_dir.keep || args.output.hdr.is_some() || args.output.csv.is_some() {
         let name = args.preset.name();
@@ -276,7 +281,10 @@ fn raise_and_report_resource_limits(runtime: Runtime, shards: u16, quiet: bool) 
     }
 }
 
-fn run_crash_test(args: &CrashArgs, given: &ExplicitOptions) -> Result<ExitCode, Box<dyn Error>> {
+fn run_crash_test(
+    args: &CrashArgs,
+    given: &ExplicitOptions<'_>,
+) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let settings = args.settings(cpus)?;
     let interrupt = Interrupt::on_signals()?;
@@ -309,7 +317,7 @@ fn run_crash_test(args: &CrashArgs, given: &ExplicitOptions) -> Result<ExitCode,
 
 fn verify_data_of_earlier_run(
     args: &VerifyArgs,
-    given: &ExplicitOptions,
+    given: &ExplicitOptions<'_>,
 ) -> Result<ExitCode, Box<dyn Error>> {
     let interrupt = Interrupt::on_signals()?;
     let VerifyArgs { dir, quiet, json, .. } = args.clone();
@@ -354,7 +362,7 @@ fn verify_data_of_earlier_run(
 
 fn measure_baseline(
     args: &RawIoBaselineArgs,
-    given: &ExplicitOptions,
+    given: &ExplicitOptions<'_>,
 ) -> Result<ExitCode, Box<dyn Error>> {
     args.validate()?;
     warn_about_block_sizes(&args.work_dir, args.blocks.iter().chain(&args.synced_blocks));

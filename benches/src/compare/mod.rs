@@ -14,11 +14,11 @@ mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corelog_cli::units::HumanBytes;
 use serde_json::{Value, json};
 
 use crate::report::SCHEMA_VERSION;
 use crate::report::warnings::{is_interrupted, warnings_of_run};
-use crate::size::format_bytes;
 use crate::stats::ratio::estimate_ratio;
 use crate::stats::widen_to_include;
 use crate::units::{format_number, format_percent, format_time};
@@ -284,8 +284,8 @@ fn round_size_warning(a: &ResultSet, b: &ResultSet) -> Option<String> {
             "a round has {} in {smallest} and {} in {largest}, so the results are not comparable: a \
              smaller round measures more of the disk's cache. Give all runs the same --total and \
              --rounds",
-            format_bytes(least),
-            format_bytes(most),
+            HumanBytes(least),
+            HumanBytes(most),
         )
     })
 }

@@ -308,7 +308,7 @@ fn rounds_of_different_sizes_cause_a_warning_but_different_counts_do_not() {
         run
     };
     let text = brief_text(run(2250, 9), run(10_000, 5));
-    assert!(text.contains("250.00 MB in a and 2.00 GB in b, so the results are not"), "{text}");
+    assert!(text.contains("250 MB in a and 2.00 GB in b, so the results are not"), "{text}");
     let text = brief_text(run(12_000, 6), run(10_000, 5));
     assert!(!text.contains("warning"), "{text}");
 }

@@ -2,12 +2,12 @@
 
 use std::io::{self, Write};
 
+use corelog_cli::units::HumanBytes;
 use serde_json::{Value, json};
 
 use super::CrashTestResults;
 use crate::report::{SCHEMA_VERSION, build_info_json, end_reason_name, percentiles_json};
 use crate::run::{RunEndReason, Settings};
-use crate::size;
 use crate::units::format_time;
 
 impl CrashTestResults {
@@ -29,7 +29,7 @@ impl CrashTestResults {
             out,
             "{} messages ({}) read back and verified; startup p50 {}, max {}",
             self.verified_messages,
-            size::format_bytes(self.verified_bytes),
+            HumanBytes(self.verified_bytes),
             format_time(self.recovery_latency.percentile_us(50.0)),
             format_time(self.recovery_latency.max_us()),
         )

@@ -1,9 +1,11 @@
 //! The checks: they evaluate the collected facts and give advice.
 
+use corelog_cli::units::HumanBytes;
+
 use super::disk_probe::RawIoResult;
 use super::{CheckResult, CheckStatus, SystemFacts};
 use crate::machine::{BackgroundCpuLoad, Limit, Machine};
-use crate::size::{format_block_size, format_bytes};
+use crate::size::format_block_size;
 use crate::units::format_time;
 
 /// The locked-memory limit below which the glommio runtime does not start. Some kernels refuse the
@@ -337,14 +339,11 @@ fn check_disk_space(machine: &Machine) -> CheckResult {
         return check_with_unknown_status(name);
     };
     let used = space.used_percent();
-    let found = format!(
-        "{} free of {}",
-        format_bytes(space.available_bytes),
-        format_bytes(space.total_bytes)
-    );
+    let found =
+        format!("{} free of {}", HumanBytes(space.available_bytes), HumanBytes(space.total_bytes));
     if space.available_bytes < FREE_DISK_BYTES_MIN {
         return new_check(name, CheckStatus::Fail, found)
-            .with_advice(format!("free at least {}", format_bytes(FREE_DISK_BYTES_MIN)));
+            .with_advice(format!("free at least {}", HumanBytes(FREE_DISK_BYTES_MIN)));
     }
     if space.available_bytes < FREE_DISK_BYTES_RECOMMENDED {
         return new_check(name, CheckStatus::Warning, found)
@@ -436,9 +435,9 @@ fn check_memory(machine: &Machine) -> CheckResult {
     };
     let found = match group {
         Some(group) if Some(group) == Some(bytes) => {
-            format!("{} (control group)", format_bytes(bytes))
+            format!("{} (control group)", HumanBytes(bytes))
         }
-        _ => format_bytes(bytes),
+        _ => HumanBytes(bytes).to_string(),
     };
     if bytes < MEMORY_BYTES_RECOMMENDED {
         return new_check(name, CheckStatus::Warning, found)

@@ -264,8 +264,8 @@ fn the_text_and_json_diagnoses_agree() {
     let mut text = Vec::new();
     diagnosis.print(&mut text).unwrap();
     let text = String::from_utf8(text).unwrap();
-    assert!(text.contains("UNFIT    space                1.05 MB free of 107.37 GB\n"), "{text}");
-    assert!(text.contains("                              -> free at least 67.11 MB\n"), "{text}");
+    assert!(text.contains("UNFIT    space                1.05 MB free of 107 GB\n"), "{text}");
+    assert!(text.contains("                              -> free at least 67.1 MB\n"), "{text}");
     assert!(text.ends_with("/data is NOT suitable: 1 of 20 checks failed.\n"), "{text}");
     assert!(text.lines().count() <= 24, "more than one screen:\n{text}");
 

@@ -13,6 +13,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use corelog_cli::units::HumanBytes;
 use corelog_format::names::FILE_SYSTEM_NAMES;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, fstatvfs};
 
@@ -382,8 +383,8 @@ impl fmt::Display for PlaceError {
             } => write!(
                 f,
                 "at least {} needed in {path} but only {} available; {}use another --dir",
-                crate::size::format_bytes(*needed),
-                crate::size::format_bytes(*available),
+                HumanBytes(*needed),
+                HumanBytes(*available),
                 flag_to_lower.map_or(String::new(), |flag| format!("lower {flag} or "))
             ),
         }

@@ -123,7 +123,7 @@ pub(crate) fn build_info_json() -> Value {
     json!({
         "name": "corelog-bench",
         "version": env!("CARGO_PKG_VERSION"),
-        "commit": option_env!("CORELOG_COMMIT"),
+        "commit": corelog_cli::COMMIT,
         "optimised": !cfg!(debug_assertions),
     })
 }

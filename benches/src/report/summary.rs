@@ -3,11 +3,11 @@
 //! They are derived from keys that every release writes, so they are also available for older
 //! results.
 
+use corelog_cli::units::HumanBytes;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::json::baseline_ratio_json_key;
-use crate::size::format_bytes;
 use crate::stats::{fraction_of_baseline_speed, widen_to_include};
 
 /// A phase's result, compared with each baseline that was measured.
@@ -100,7 +100,7 @@ impl PhaseSummary {
 /// phase.
 pub(super) fn sync_counts_line(phase: &Value) -> Option<String> {
     let count = |key: &str| phase["equal_syncs"][key].as_u64();
-    let side = |syncs, bytes| Some(format!("{} in {}", count(syncs)?, format_bytes(count(bytes)?)));
+    let side = |syncs, bytes| Some(format!("{} in {}", count(syncs)?, HumanBytes(count(bytes)?)));
     let engine = side("engine_syncs", "engine_bytes").unwrap_or("on every write".to_owned());
     let raw = side("ceiling_syncs", "ceiling_bytes")?;
     Some(format!("earlier syncs: engine {engine}, raw {raw}"))

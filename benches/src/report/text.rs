@@ -2,12 +2,12 @@
 
 use std::io::{self, Write};
 
+use corelog_cli::units::HumanBytes;
 use serde_json::Value;
 
 use super::headline::{Headline, findings};
 use super::{Detail, Report};
 use crate::run::RunEndReason;
-use crate::size::format_bytes;
 use crate::units::{format_percent, format_short_quantity, format_time};
 
 impl Report<'_> {
@@ -53,8 +53,7 @@ impl Report<'_> {
             count => format!("Medians of {count} rounds"),
         };
         let load = self.phase("append").and_then(|phase| phase.rounds.first()).map(|round| {
-            let (bytes, batch) =
-                (format_bytes(round.bytes), format_bytes(results.mean_batch_bytes));
+            let (bytes, batch) = (HumanBytes(round.bytes), HumanBytes(results.mean_batch_bytes));
             format!(" of {bytes} in batches of {batch}")
         });
         let disk =

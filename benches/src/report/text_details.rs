@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use corelog_cli::units::HumanBytes;
 use serde_json::Value;
 
 use super::Report;
@@ -157,7 +158,7 @@ fn print_resource_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
         parts.push(format!("{} bytes read per byte served", format_number(times)));
     }
     if let Some(peak) = used.peak_rss_bytes {
-        parts.push(format!("peak memory {}", size::format_bytes(peak)));
+        parts.push(format!("peak memory {}", HumanBytes(peak)));
     }
     if parts.is_empty() {
         return Ok(());
@@ -177,7 +178,7 @@ fn print_journal_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
             journal.batches,
             format_number(journal.laps),
             size::format_block_size(journal.capacity_bytes),
-            size::format_bytes(journal.backlog_bytes),
+            HumanBytes(journal.backlog_bytes),
         ),
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use corelog::machine::Resources;
+use corelog_cli::units::HumanBytes;
 
 use super::Settings;
 use super::preset::RoundStep;
@@ -11,7 +12,6 @@ use crate::interrupt::Interrupt;
 use crate::machine::Mount;
 use crate::place::Place;
 use crate::run_error::RunError;
-use crate::size::format_bytes;
 
 /// The time budget in seconds for the transfers of the required rounds, at raw disk speed. A
 /// default run should take about a minute, and the rest of that minute is left for other work.
@@ -68,10 +68,10 @@ pub(crate) fn shrink_run_to_fit_disk(
     Ok(Some(format!(
         "A round was reduced from {} to {} to fit this disk (about {:.0} MB/s, {} free). Set \
          --total and --rounds to choose the size.",
-        format_bytes(preset),
-        format_bytes(fitted),
+        HumanBytes(preset),
+        HumanBytes(fitted),
         speed.write / 1e6,
-        format_bytes(free),
+        HumanBytes(free),
     )))
 }
 

@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use corelog_cli::units::HumanBytes;
 use serde_json::{Value, json};
 
 use crate::content::{Content, Sizes};
@@ -19,7 +20,6 @@ use crate::place::Place;
 use crate::report::{self, build_info_json, end_reason_name};
 use crate::run::RunEndReason;
 use crate::run_error::RunError;
-use crate::size;
 use crate::stats::mb_per_s;
 
 /// The expected contents of one kept round's files.
@@ -158,7 +158,7 @@ impl VerifiedRound {
             out,
             "round {round}: {messages} messages ({}) match what was sent, batch and message \
              checksums are valid; {:.0} MB/s",
-            size::format_bytes(*bytes),
+            HumanBytes(*bytes),
             mb_per_s(*bytes, *elapsed),
         )
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use corelog::machine::Runtime;
+use corelog_cli::units::HumanBytes;
 use serde_json::{Value, json};
 
 use super::DURABLE_PHASE_PAYLOAD_BYTES;
@@ -306,7 +307,7 @@ impl Settings {
                 format!("with {} appends in flight each (closed loop)", self.in_flight_per_producer)
             }
             Some(Rate::BytesPerSecond(bytes)) => {
-                format!("at {}/s ({schedule})", size::format_bytes(bytes))
+                format!("at {}/s ({schedule})", HumanBytes(bytes))
             }
             Some(Rate::MessagesPerSecond(messages)) => {
                 format!("at {messages} messages/s ({schedule})")
@@ -337,7 +338,7 @@ impl Settings {
             self.producers,
             format_range(messages.start.into(), messages.end.into()),
             format_range(payload.start as u64, payload.end as u64),
-            size::format_bytes(batch_bytes),
+            HumanBytes(batch_bytes),
         )
     }
 

@@ -48,13 +48,6 @@ pub(crate) fn fraction_of_baseline_speed(engine: f64, baseline: f64, is_time: bo
     if is_time { baseline / engine } else { engine / baseline }
 }
 
-/// Formats a value with at least three significant digits, which is enough for the reader of a
-/// report to recompute a ratio from the printed values.
-pub(crate) fn format_three_significant_digits(value: f64) -> String {
-    let decimals = if value == 0.0 { 0.0 } else { 2.0 - value.abs().log10().floor() };
-    format!("{value:.*}", decimals.clamp(0.0, 9.0) as usize)
-}
-
 /// Returns the harmonic mean of `rates`: the overall rate if the same amount of work was done at
 /// each rate. Returns None if `rates` is empty.
 pub fn overall_rate(rates: &[f64]) -> Option<f64> {

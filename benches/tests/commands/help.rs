@@ -1,6 +1,10 @@
 //! Tests of the short help and its examples, the completion scripts and the manual pages.
 
+use corelog_testkit::command_line::{self, Help};
+
 use crate::support::{bench_command, empty_test_dir, run_bench};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_corelog-bench");
 
 #[test]
 fn short_help_fits_48_lines_and_its_examples_are_valid_commands() {
@@ -39,4 +43,23 @@ fn completions_and_manual_pages_cover_all_options() {
     let page = run_bench(&dir, "man run", 0);
     assert!(page.contains(".TH corelog-bench-run 1") && page.contains(r"ceiling\-depth"), "{page}");
     assert!(run_bench(&dir, "man nonsense", 2).contains("unknown command"));
+}
+
+#[test]
+fn bash_completes_every_command() {
+    command_line::assert_bash_completes_every_command(PROGRAM);
+}
+
+#[test]
+fn the_manual_describes_every_option() {
+    command_line::assert_manual_describes_every_option(PROGRAM);
+}
+
+#[test]
+fn the_help_of_crash_omits_the_topic_options_that_only_run_uses() {
+    let lists = |command, option| Help::of(PROGRAM, command).options.iter().any(|it| it == option);
+    for option in ["--retention-size", "--flush-after"] {
+        assert!(lists("run", option) && !lists("crash", option), "{option}");
+    }
+    assert!(lists("crash", "--segment-size"));
 }

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use corelog_cli::units::HumanBytes;
 use serde_json::Value;
 
 use crate::units;
@@ -91,7 +92,7 @@ fn write_key_value_rows(rows: &mut String, prefix: &str, value: &Value, null_tex
 /// Formats a large byte count with a readable unit. Returns None for any other value.
 fn format_large_bytes(key: &str, value: &Value) -> Option<String> {
     let bytes = value.as_u64().filter(|bytes| *bytes >= 10_000)?;
-    key.ends_with("bytes").then(|| format!("{} ({bytes})", crate::size::format_bytes(bytes)))
+    key.ends_with("bytes").then(|| format!("{} ({bytes})", HumanBytes(bytes)))
 }
 
 #[cfg(test)]
@@ -132,7 +133,7 @@ mod tests {
         assert_eq!(format_value(&json!([]), ""), "none");
         assert_eq!(format_value(&json!([1, "a<b"]), ""), "1, a&lt;b");
         assert!(
-            key_value_table(&json!({"free_bytes": 20_000_000}), "").contains("20.00 MB (20000000)")
+            key_value_table(&json!({"free_bytes": 20_000_000}), "").contains("20.0 MB (20000000)")
         );
         assert!(key_value_table(&json!({"a": {"b": null}}), "not set").contains(">not set<"));
     }
