@@ -1,15 +1,13 @@
-//! Builds clap's command tree from the tables of options and subcommands, and generates the help,
-//! completions and manual pages from it.
+//! Builds clap's command tree from the tables of options and subcommands, for parsing, the help,
+//! completions and manual pages.
 
 use std::path::PathBuf;
 
-use clap::error::ErrorKind;
 use clap::{Arg, Command, ValueHint};
-use clap_complete::Shell;
 
-use super::legacy_flags;
 use super::options::{HELP_HEADINGS, OPTIONS, defaults};
 use super::subcommands::Subcommand;
+use super::{Settings, legacy_flags};
 
 pub(super) const PROGRAM: &str = "corelog-broker";
 
@@ -29,7 +27,12 @@ reloads the TLS certificate and key.
 Exit status: 0 on success; 1 if a limit is out of range, or startup, shutdown or a command failed; 2 \
 for unknown or malformed options.";
 
-/// The options that `-h` lists, each with a summary that fits its line at 80 columns.
+const TUNING_NOTE: &str = "\
+When this command opens the directory, it also uses the server's engine options, such as --shards, \
+--memory-limit and --direct-io. Pass the broker's --config, or see `corelog-broker --help`.";
+
+/// The options that `-h` lists, each with a summary that fits its line at 80 columns. A subcommand
+/// shows the summary in `--help` too, because the full text describes what the server does.
 const SHORT_HELP_OPTIONS: [(&str, &str); 11] = [
     ("data", "Data directory"),
     ("listen", "Address for clients [default: 127.0.0.1:8090]"),
@@ -39,7 +42,7 @@ const SHORT_HELP_OPTIONS: [(&str, &str); 11] = [
     ("root_password_file", "File with the root user's password"),
     ("tls_cert", "PEM certificate chain for TLS"),
     ("tls_key", "PEM private key for TLS"),
-    ("tier", "s3://BUCKET/PREFIX, or a directory"),
+    ("tier", "Bucket: s3://BUCKET/PREFIX, or a directory"),
     ("cluster_listen", "The node's address for its peers"),
     ("cluster_secret_file", "File with the cluster's secret"),
 ];
@@ -51,36 +54,16 @@ pub(super) fn parser() -> Command {
     legacy_flags::add_hidden_flags_to(command_tree(true))
 }
 
-/// The completion script for `shell`.
-pub(super) fn completions(shell: Shell) -> String {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut command_tree(false), PROGRAM, &mut script);
-    String::from_utf8_lossy(&script).into_owned()
-}
-
-/// The manual page of the command that `words` select.
-pub(super) fn manual_page<'a>(
-    words: impl Iterator<Item = &'a String>,
-) -> Result<String, clap::Error> {
-    let mut command = command_tree(false);
-    command.build();
-    for word in words {
-        let Some(found) = command.find_subcommand(word) else {
-            let why = format!("there is no command {word:?}");
-            return Err(command.error(ErrorKind::InvalidSubcommand, why));
-        };
-        command = found.clone();
-    }
-    let mut page = Vec::new();
-    clap_mangen::Man::new(command).render(&mut page)?;
-    Ok(String::from_utf8_lossy(&page).into_owned())
+/// The tree for completions and manual pages, in which a command has only what its help lists.
+pub(super) fn documented_tree() -> Command {
+    command_tree(false)
 }
 
 fn command_tree(accepts_all_options: bool) -> Command {
     let server = Subcommand::find("");
-    build_command(server, &option_args(), accepts_all_options)
+    build_command(server, &defaults(), accepts_all_options)
         .name(PROGRAM)
-        .version(env!("CORELOG_VERSION"))
+        .version(corelog_cli::VERSION)
         .long_about(format!("{}.\n\n{SERVER_LONG_HELP}", server.summary))
         .max_term_width(100)
         // The last occurrence of a flag wins, so that a script can override the flags of another
@@ -90,35 +73,36 @@ fn command_tree(accepts_all_options: bool) -> Command {
 
 fn build_command(
     subcommand: &'static Subcommand,
-    options: &[Arg],
+    defaults: &Settings,
     accepts_all_options: bool,
 ) -> Command {
     let Subcommand { summary, details, examples, .. } = subcommand;
-    let is_used = |arg: &Arg| subcommand.uses_option(arg.get_id().as_str());
+    let options = option_args(subcommand, defaults);
     let is_group = !subcommand.full_name.is_empty() && subcommand.children().next().is_some();
     let examples: Vec<_> = examples.lines().map(|line| format!("  {line}")).collect();
     let examples = format!("Examples:\n{}", examples.join("\n"));
-    let more = match options.iter().any(|arg| is_used(arg) && arg.is_hide_short_help_set()) {
+    let more = match options.iter().any(|arg| !arg.is_hide_set() && arg.is_hide_short_help_set()) {
         true => "--help lists all options, with their defaults and environment variables.\n\n",
         false => "",
     };
-    let details = if details.is_empty() { String::new() } else { format!("{details}\n\n") };
-    let accepted = options.iter().filter(|arg| accepts_all_options || is_used(arg));
+    let tuning = if subcommand.tuning_options.is_empty() { "" } else { TUNING_NOTE };
+    let paragraphs = [*details, tuning].into_iter().filter(|text| !text.is_empty());
+    let details: String = paragraphs.map(|text| format!("{text}\n\n")).collect();
     Command::new(subcommand.name())
         .about(summary)
         .after_help(format!("{details}{more}{examples}"))
         .after_long_help(format!("{details}{examples}"))
         .args((subcommand.args)())
-        .args(accepted.map(|arg| arg.clone().hide(!is_used(arg))))
+        .args(options.into_iter().filter(|arg| accepts_all_options || !arg.is_hide_set()))
         .subcommands(
-            subcommand.children().map(|child| build_command(child, options, accepts_all_options)),
+            subcommand.children().map(|child| build_command(child, defaults, accepts_all_options)),
         )
         .subcommand_required(is_group)
         .arg_required_else_help(is_group)
 }
 
-fn option_args() -> Vec<Arg> {
-    let defaults = defaults();
+/// Returns all options. Those that the help of `subcommand` does not list are hidden.
+fn option_args(subcommand: &Subcommand, defaults: &Settings) -> Vec<Arg> {
     let mut options: Vec<_> = OPTIONS.iter().collect();
     options.sort_by_key(|option| option.help_heading_index());
     let options = options.into_iter().map(|option| {
@@ -127,15 +111,17 @@ fn option_args() -> Vec<Arg> {
             "BOOL" => arg.num_args(0..=1).default_missing_value("true"),
             "DIR" => arg.value_hint(ValueHint::DirPath),
             "FILE" => arg.value_hint(ValueHint::FilePath),
-            _ => arg,
+            "URL" => arg.value_hint(ValueHint::AnyPath),
+            _ => arg.value_hint(ValueHint::Other),
         };
-        let help = option.long_help(&defaults);
-        let arg = match SHORT_HELP_OPTIONS.iter().find(|(key, _)| *key == option.key) {
-            Some((_, summary)) => arg.help(summary).long_help(help),
-            None => arg.help(help).hide_short_help(true),
-        };
+        let short = SHORT_HELP_OPTIONS.iter().find(|(key, _)| *key == option.key).map(|it| it.1);
+        let long = short.filter(|_| !subcommand.lists_all_options()).unwrap_or(option.help);
         let (heading, _) = HELP_HEADINGS[option.help_heading_index()];
-        arg.help_heading((option.help_heading_index() > 0).then_some(heading))
+        let has_heading = subcommand.lists_all_options() && option.help_heading_index() > 0;
+        arg.help(short.unwrap_or(option.help))
+            .long_help(option.with_default_and_variable(long, defaults))
+            .hide_short_help(short.is_none())
+            .help_heading(has_heading.then_some(heading))
     });
     let config = Arg::new("config")
         .long("config")
@@ -143,7 +129,11 @@ fn option_args() -> Vec<Arg> {
         .value_parser(clap::value_parser!(PathBuf))
         .help("TOML file with options")
         .long_help("Read options from this TOML file [env: CORELOG_CONFIG]");
-    [config].into_iter().chain(options).collect()
+    let hide_unlisted = |arg: Arg| {
+        let is_listed = subcommand.lists_option(arg.get_id().as_str());
+        arg.hide(!is_listed)
+    };
+    [config].into_iter().chain(options).map(hide_unlisted).collect()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use clap::ArgMatches;
 use clap::error::ErrorKind;
 use corelog::TopicConfig;
 use corelog::tier::OnDivergence;
+use corelog_cli::{completions, manual};
 use corelog_cluster::Action;
 
 use super::legacy_flags::{self, TranslatedFlags};
@@ -102,14 +103,18 @@ impl CommandLine {
     /// Returns the output of the `completions` or `man` subcommand, or `None` for any other
     /// command.
     fn render_completions_or_man_page(&self) -> Result<Option<String>, clap::Error> {
+        let (matches, tree) = (self.command_matches(), clap_command::documented_tree);
         match self.command.full_name {
             "completions" => {
-                Ok(self.command_matches().get_one("shell").copied().map(clap_command::completions))
+                Ok(matches.get_one("shell").map(|it| completions::script(tree(), *it)))
             }
-            "man" => clap_command::manual_page(
-                self.command_matches().get_many("command").into_iter().flatten(),
-            )
-            .map(Some),
+            "man" => {
+                let words: Vec<String> =
+                    matches.get_many("command").into_iter().flatten().cloned().collect();
+                let unknown =
+                    |why: String| clap::Error::raw(ErrorKind::InvalidSubcommand, why + "\n");
+                manual::page(tree(), &words).map(Some).map_err(unknown)
+            }
             _ => Ok(None),
         }
     }

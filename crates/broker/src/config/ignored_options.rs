@@ -1,6 +1,8 @@
 //! Finds options that a command can use, but that have no effect because of other options or the
 //! state of the data directory.
 
+use corelog_cli::ignored_options::{Rule, reason};
+
 use super::options::{OPTIONS, defaults};
 use super::subcommands::Subcommand;
 use super::{OptionSource, Settings};
@@ -8,40 +10,17 @@ use crate::Config;
 use crate::backup::socket;
 use crate::tier_decision::was_used_with_bucket;
 
-/// Options that depend on a feature.
-struct FeatureDependentOptions {
-    option_key_prefixes: &'static [&'static str],
-    is_enabled: fn(&Config) -> bool,
-    /// The flag that enables the feature.
-    enabling_flag: &'static str,
+/// The options that depend on a feature, whether it is off, and the flag that enables it.
+fn feature_rules(config: &Config) -> [Rule<'static>; 4] {
+    let cluster = "cluster_second_secret_file cluster_election_timeout cluster_checkpoint";
+    let may_use_journal = config.journal || config.may_start_journal_on_demand();
+    [
+        ("metrics_*", config.metrics.is_none(), "--metrics"),
+        ("tier_*", config.tier.location.is_none(), "--tier"),
+        (cluster, config.cluster.listen.is_none(), "--cluster-listen"),
+        ("journal_bytes", !may_use_journal, "--journal true or auto"),
+    ]
 }
-
-const FEATURE_DEPENDENT_OPTIONS: [FeatureDependentOptions; 4] = [
-    FeatureDependentOptions {
-        option_key_prefixes: &["metrics_"],
-        is_enabled: |config| config.metrics.is_some(),
-        enabling_flag: "--metrics",
-    },
-    FeatureDependentOptions {
-        option_key_prefixes: &["tier_"],
-        is_enabled: |config| config.tier.location.is_some(),
-        enabling_flag: "--tier",
-    },
-    FeatureDependentOptions {
-        option_key_prefixes: &[
-            "cluster_second_secret_file",
-            "cluster_election",
-            "cluster_checkpoint",
-        ],
-        is_enabled: |config| config.cluster.listen.is_some(),
-        enabling_flag: "--cluster-listen",
-    },
-    FeatureDependentOptions {
-        option_key_prefixes: &["journal_bytes"],
-        is_enabled: |config| config.journal || config.may_start_journal_on_demand(),
-        enabling_flag: "--journal true or auto",
-    },
-];
 
 pub(super) fn warnings(command: &Subcommand, settings: &Settings) -> Vec<String> {
     let data = &settings.broker.data;
@@ -66,25 +45,19 @@ pub(super) fn warnings(command: &Subcommand, settings: &Settings) -> Vec<String>
 /// Returns a warning for each option that is set although its feature is off. Default values cause
 /// no warning, because a file that `print-config` wrote lists them all.
 fn disabled_feature_warnings(settings: &Settings) -> Vec<String> {
-    let defaults = defaults();
+    let (defaults, rules) = (defaults(), feature_rules(&settings.broker));
     let chosen = OPTIONS.iter().zip(&settings.option_sources).filter(|(option, source)| {
         **source == OptionSource::CommandLine
             || (option.to_toml)(settings) != (option.to_toml)(&defaults)
     });
     let warnings = chosen.filter_map(|(option, source)| {
-        let covers = |it: &&FeatureDependentOptions| {
-            it.option_key_prefixes.iter().any(|key| option.key.starts_with(key))
-        };
-        let off = FEATURE_DEPENDENT_OPTIONS
-            .iter()
-            .find(covers)
-            .filter(|it| !(it.is_enabled)(&settings.broker))?;
+        let enabling_flag = reason(&rules, option.key)?;
         let name = match source {
             OptionSource::CommandLine => format!("--{}", option.flag()),
             OptionSource::Environment => option.env_var(),
             OptionSource::File { .. } | OptionSource::Default => option.key.to_owned(),
         };
-        Some(format!("{name} has no effect without {}", off.enabling_flag))
+        Some(format!("{name} has no effect without {enabling_flag}"))
     });
     warnings.collect()
 }

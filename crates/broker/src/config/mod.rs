@@ -8,7 +8,7 @@
 //! | `file` | the TOML file |
 //! | `subcommands` | the table of all commands |
 //! | `legacy_flags` | translates the flags that selected a command in earlier releases |
-//! | `clap_command` | clap's command tree, the help, completions and manual pages |
+//! | `clap_command` | clap's command tree and the help |
 //! | `flags` | a parsed command line |
 //! | `password` | the root password and its file |
 //! | `unknown_env_vars` | `CORELOG_*` variables that set no option |

@@ -51,9 +51,9 @@ impl OptionSpec {
         HELP_HEADINGS.iter().rposition(has).unwrap_or(0)
     }
 
-    /// Returns the option's help text, followed by its default and its environment variable.
-    pub(super) fn long_help(&self, defaults: &Settings) -> String {
-        let mut help = self.help.to_owned();
+    /// Returns `text`, followed by the option's default and its environment variable.
+    pub(super) fn with_default_and_variable(&self, text: &str, defaults: &Settings) -> String {
+        let mut help = text.to_owned();
         // `data` has no default; its empty path is only a placeholder.
         if let Some(default) = (self.to_toml)(defaults).filter(|_| self.key != "data") {
             let _ = write!(help, " [default: {}]", default.trim_matches('"'));
@@ -347,7 +347,7 @@ mod tests {
         let level = &OPTIONS[option_index_of("log_level").unwrap()];
         let names = (level.flag(), level.env_var());
         assert_eq!(names, ("log-level".to_owned(), "CORELOG_LOG_LEVEL".to_owned()));
-        let help = level.long_help(&defaults());
+        let help = level.with_default_and_variable(level.help, &defaults());
         assert!(help.ends_with("[default: info] [env: CORELOG_LOG_LEVEL]"), "{help}");
     }
 }

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, value_parser};
-use clap_complete::Shell;
+use corelog_cli::completions::Shell;
+use corelog_cli::ignored_options::is_listed;
 
 use super::values::OptionValue;
 
@@ -17,9 +18,11 @@ pub(super) struct Subcommand {
     pub(super) details: &'static str,
     /// Example command lines for the help. Each must fit in 80 columns.
     pub(super) examples: &'static str,
-    /// The keys of the options that the command uses, as space-separated lists. A key that ends in
-    /// `*` is a prefix.
-    applicable_option_key_patterns: &'static [&'static str],
+    /// The keys of the options that the command's help lists. A key that ends in `*` is a prefix.
+    listed_options: &'static [&'static str],
+    /// The keys of further options of the server that apply while the command has the data
+    /// directory open. They are rarely needed, so the help only mentions them.
+    pub(super) tuning_options: &'static [&'static str],
     pub(super) args: fn() -> Vec<Arg>,
 }
 
@@ -45,16 +48,17 @@ impl Subcommand {
 
     /// True if the option with this key can change what the command does.
     pub(super) fn uses_option(&self, key: &str) -> bool {
-        self.option_patterns().any(|pattern| key_matches_pattern(pattern, key))
+        self.lists_option(key) || self.tuning_options.iter().any(|list| is_listed(list, key))
     }
 
-    fn option_patterns(&self) -> impl Iterator<Item = &'static str> {
-        self.applicable_option_key_patterns.iter().flat_map(|list| list.split(' '))
+    pub(super) fn lists_option(&self, key: &str) -> bool {
+        self.listed_options.iter().any(|list| is_listed(list, key))
     }
-}
 
-fn key_matches_pattern(pattern: &str, key: &str) -> bool {
-    pattern.strip_suffix('*').map_or(pattern == key, |prefix| key.starts_with(prefix))
+    /// True for the server, and for a command that takes all of its options.
+    pub(super) fn lists_all_options(&self) -> bool {
+        self.listed_options == [ALL_OPTIONS]
+    }
 }
 
 const ALL_OPTIONS: &str = "*";
@@ -65,7 +69,7 @@ const ENGINE_OPTIONS: &str = "shards cpus pin memory_limit prefault direct_io ru
                       journal_bytes skip_damage engine_*";
 /// The additional options of a command that opens a data directory and writes to its bucket.
 const TIERING_OPTIONS: &str =
-    "journal tier tier_local_* tier_seal_after tier_delete_after tier_cache_bytes";
+    "journal tier_local_* tier_seal_after tier_delete_after tier_cache_bytes";
 /// The options of a command that connects to a running node.
 const CLUSTER_ADMIN_OPTIONS: &str = "config cluster_listen cluster_advertise cluster_secret_file \
                     cluster_second_secret_file cluster_tls_ca";
@@ -93,7 +97,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         examples: "CORELOG_ROOT_PASSWORD=iggy corelog-broker --data data\n\
                    corelog-broker --data data --tls-cert cert.pem --tls-key key.pem\n\
                    corelog-broker backup --data data monday",
-        applicable_option_key_patterns: &[ALL_OPTIONS],
+        listed_options: &[ALL_OPTIONS],
+        tuning_options: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -104,7 +109,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
                   of the backup. With tiering, first run `corelog-broker tier take-over` there.",
         examples: "corelog-broker backup --data data monday\n\
                    corelog-broker backup --config broker.toml --self-contained monday",
-        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, ENGINE_OPTIONS, LOG_OPTIONS, "tier"],
+        listed_options: &[DATA_DIR_OPTIONS, "tier"],
+        tuning_options: &[ENGINE_OPTIONS, LOG_OPTIONS],
         args: || vec![
             Arg::new("destination").value_name("DEST").required(true)
                 .value_parser(value_parser!(PathBuf)).help("A new or empty directory"),
@@ -117,7 +123,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "The command waits for the result, and fails if damage remains. To check a \
                   stopped directory, use `corelog-dump verify`.",
         examples: "corelog-broker scrub --data data",
-        applicable_option_key_patterns: &[DATA_DIR_OPTIONS],
+        listed_options: &[DATA_DIR_OPTIONS],
+        tuning_options: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -127,7 +134,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
                   options. Otherwise this command opens the directory.",
         examples: "corelog-broker losses --data data --full\n\
                    corelog-broker losses --data data --accept all",
-        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, ENGINE_OPTIONS, "tier tier_cache_bytes"],
+        listed_options: &[DATA_DIR_OPTIONS, "tier"],
+        tuning_options: &[ENGINE_OPTIONS, "tier_cache_bytes"],
         args: || vec![
             boolean_flag("full", "Verify every message, including the evicted ones, not only known damage"),
             Arg::new("accept").long("accept").value_name("ID").num_args(1..).value_delimiter(',')
@@ -143,7 +151,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "Use this on a stopped directory whose catalog is lost or outdated, or to import \
                   an Iggy server's data.",
         examples: "corelog-broker rebuild-catalog --data data",
-        applicable_option_key_patterns: &[DATA_DIR_OPTIONS],
+        listed_options: &[DATA_DIR_OPTIONS],
+        tuning_options: &[],
         args: || vec![
             Arg::new("durability").value_name("DURABILITY").value_parser(DURABILITIES).ignore_case(true)
                 .default_value("persisted").help("The durability of the adopted topics"),
@@ -156,7 +165,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
                   node with its --config, or with --cluster-listen and --cluster-secret-file.",
         examples: "corelog-broker cluster init --config node1.toml\n\
                    corelog-broker cluster add node2.example:8100 --config node1.toml",
-        applicable_option_key_patterns: &[],
+        listed_options: &[],
+        tuning_options: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -164,7 +174,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Print the members, the leader and each node's progress",
         details: "",
         examples: "corelog-broker cluster status --config node1.toml",
-        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
+        listed_options: &[CLUSTER_ADMIN_OPTIONS],
+        tuning_options: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -172,7 +183,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Create a cluster whose only member is this node",
         details: "The node keeps its data. Run this once, on one node, and then add the others.",
         examples: "corelog-broker cluster init --config node1.toml",
-        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
+        listed_options: &[CLUSTER_ADMIN_OPTIONS],
+        tuning_options: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -180,7 +192,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Add a running node that has an empty data directory",
         details: "",
         examples: "corelog-broker cluster add node2.example:8100 --config node1.toml",
-        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
+        listed_options: &[CLUSTER_ADMIN_OPTIONS],
+        tuning_options: &[],
         args: || vec![address_arg()],
     },
     Subcommand {
@@ -189,7 +202,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "Stop it afterwards, but keep its directory until `corelog-broker scrub` succeeds \
                   on the other nodes.",
         examples: "corelog-broker cluster remove node3.example:8100 --config node1.toml",
-        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
+        listed_options: &[CLUSTER_ADMIN_OPTIONS],
+        tuning_options: &[],
         args: || vec![node_arg()],
     },
     Subcommand {
@@ -197,7 +211,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Replace a member with a running, empty node",
         details: "",
         examples: "corelog-broker cluster replace node3:8100 node4:8100 --config node1.toml",
-        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
+        listed_options: &[CLUSTER_ADMIN_OPTIONS],
+        tuning_options: &[],
         args: || vec![node_arg(), address_arg()],
     },
     Subcommand {
@@ -205,7 +220,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Raise the cluster to the highest level that all members support",
         details: "Afterwards, no node can roll back to a release without that level.",
         examples: "corelog-broker cluster upgrade --config node1.toml",
-        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
+        listed_options: &[CLUSTER_ADMIN_OPTIONS],
+        tuning_options: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -214,7 +230,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "The new password comes from CORELOG_ROOT_PASSWORD or --root-password-file.",
         examples: "corelog-broker cluster reset-password --config node1.toml \\\n    \
                    --root-password-file new-password",
-        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS, "root_password_file"],
+        listed_options: &[CLUSTER_ADMIN_OPTIONS, "root_password_file"],
+        tuning_options: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -222,7 +239,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Continue with this node alone after a majority is lost",
         details: "Messages that only the other nodes had are lost. Read docs/cluster.md first.",
         examples: "corelog-broker cluster force-init --config node1.toml",
-        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
+        listed_options: &[CLUSTER_ADMIN_OPTIONS],
+        tuning_options: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -231,7 +249,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "",
         examples: "corelog-broker tier hand-over --data data --tier s3://logs/node1\n\
                    corelog-broker tier restore --data new --tier s3://logs/node1",
-        applicable_option_key_patterns: &[],
+        listed_options: &[],
+        tuning_options: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -240,7 +259,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "The data directory must be new or empty. The command prints where each log ends. \
                   The former node can then no longer write to the bucket.",
         examples: "corelog-broker tier restore --data new --tier s3://logs/node1",
-        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier journal"],
+        listed_options: &[DATA_DIR_OPTIONS, "tier journal"],
+        tuning_options: &[],
         args: || vec![
             boolean_flag("read-only", "Rehearse: neither this command nor a broker on the new directory writes to the bucket"),
         ],
@@ -251,7 +271,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "Use this for a backup or a fenced directory. It adopts what only the bucket has, \
                   and changes nothing if the two have diverged.",
         examples: "corelog-broker tier take-over --data data --tier s3://logs/node1",
-        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, ENGINE_OPTIONS, TIERING_OPTIONS],
+        listed_options: &[DATA_DIR_OPTIONS, "tier"],
+        tuning_options: &[ENGINE_OPTIONS, TIERING_OPTIONS],
         args: || vec![
             boolean_flag("keep-local", "Where the two have diverged, continue with the local messages. The bucket's are \
                                   kept there, but not served"),
@@ -263,7 +284,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "It uploads and verifies all messages, consumer offsets and users. Follow it with \
                   `corelog-broker tier restore` on the new machine.",
         examples: "corelog-broker tier hand-over --data data --tier s3://logs/node1",
-        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, ENGINE_OPTIONS, TIERING_OPTIONS, LOG_OPTIONS],
+        listed_options: &[DATA_DIR_OPTIONS, "tier"],
+        tuning_options: &[ENGINE_OPTIONS, TIERING_OPTIONS, LOG_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -271,7 +293,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Confirm that a copied or moved directory replaces the original",
         details: "The broker may keep running. The original must stay stopped.",
         examples: "corelog-broker tier confirm --data data",
-        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier"],
+        listed_options: &[DATA_DIR_OPTIONS, "tier"],
+        tuning_options: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -279,7 +302,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Continue in a bucket that is empty or has lost its catalog",
         details: "Restart the broker afterwards.",
         examples: "corelog-broker tier claim --data data",
-        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier"],
+        listed_options: &[DATA_DIR_OPTIONS, "tier"],
+        tuning_options: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -287,7 +311,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Keep an outdated catalog, and DELETE what only the bucket has",
         details: "This applies only after the broker has logged tier_catalog_outdated.",
         examples: "corelog-broker tier discard --data data",
-        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier"],
+        listed_options: &[DATA_DIR_OPTIONS, "tier"],
+        tuning_options: &[],
         args: || vec![boolean_flag("yes", "Delete without a prompt")],
     },
     Subcommand {
@@ -295,7 +320,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Check the options, and print them as TOML",
         details: "It takes every option of the server. A comment names the source of each value.",
         examples: "corelog-broker print-config --config broker.toml",
-        applicable_option_key_patterns: &[ALL_OPTIONS],
+        listed_options: &[ALL_OPTIONS],
+        tuning_options: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -303,7 +329,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Print a completion script for a shell",
         details: "",
         examples: "source <(corelog-broker completions bash)",
-        applicable_option_key_patterns: &[],
+        listed_options: &[],
+        tuning_options: &[],
         args: || vec![
             Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell))
                 .help("The shell to generate completions for"),
@@ -314,7 +341,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Print the manual page of the program or of a command",
         details: "",
         examples: "corelog-broker man tier restore | man -l -",
-        applicable_option_key_patterns: &[],
+        listed_options: &[],
+        tuning_options: &[],
         args: || vec![
             Arg::new("command").value_name("COMMAND").num_args(1..)
                 .help("The command, such as `backup` or `tier restore`"),
@@ -330,8 +358,9 @@ mod tests {
     #[test]
     fn every_option_that_a_command_uses_exists() {
         let keys: Vec<_> = OPTIONS.iter().map(|it| it.key).chain(["config"]).collect();
-        for pattern in SUBCOMMANDS.iter().flat_map(Subcommand::option_patterns) {
-            assert!(keys.iter().any(|key| key_matches_pattern(pattern, key)), "{pattern}");
+        let lists = SUBCOMMANDS.iter().flat_map(|it| [it.listed_options, it.tuning_options]);
+        for pattern in lists.flatten().flat_map(|list| list.split(' ')) {
+            assert!(keys.iter().any(|key| is_listed(pattern, key)), "{pattern}");
         }
     }
 }

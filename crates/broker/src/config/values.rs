@@ -138,10 +138,8 @@ impl OptionValue for SizeInBytes {
     }
 
     fn to_toml(&self) -> Option<String> {
-        let units = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
-        let unit = units.into_iter().find(|(bytes, _)| self.0 > 0 && self.0.is_multiple_of(*bytes));
-        match unit {
-            Some((bytes, unit)) => quoted_toml_string(format_args!("{}{unit}", self.0 / bytes)),
+        match corelog_cli::units::in_exact_binary_unit(self.0 as u64) {
+            Some((count, unit)) => quoted_toml_string(format_args!("{count}{unit}")),
             None => Some(self.0.to_string()),
         }
     }

@@ -5,8 +5,9 @@ use std::ffi::OsString;
 
 use corelog::format::tier::OWNER_FILE;
 use corelog_broker::config::{self, ConfigError, Settings};
+use corelog_testkit::command_line::{self, Help};
 
-use crate::launch::{broker_launcher, launcher_without_args, temp_dir};
+use crate::launch::{BROKER_EXECUTABLE, broker_launcher, launcher_without_args, temp_dir};
 
 fn parse_args(line: &str) -> Result<Settings, ConfigError> {
     let args = ["corelog-broker"].into_iter().chain(line.split_whitespace()).map(OsString::from);
@@ -15,18 +16,6 @@ fn parse_args(line: &str) -> Result<Settings, ConfigError> {
 
 fn help_output(args: &str) -> String {
     launcher_without_args().flags(args).env("COLUMNS", "80").run_to_exit().assert_success().stdout
-}
-
-/// The paths of all commands below `path`, as the help lists them.
-fn list_subcommands_recursively(path: &str) -> Vec<String> {
-    let text = help_output(&format!("{path} -h"));
-    let listed = text.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let names = listed.take_while(|line| !line.is_empty()).filter(|line| !line.starts_with("   "));
-    let names = names.map(|line| line.split_whitespace().next().unwrap());
-    let below = names
-        .filter(|name| *name != "help")
-        .flat_map(|name| list_subcommands_recursively(&format!("{path} {name}")));
-    [path.to_owned()].into_iter().chain(below).collect()
 }
 
 #[test]
@@ -89,7 +78,7 @@ fn an_inapplicable_option_fails_a_subcommand_but_only_warns_in_its_legacy_flag_f
         ("--full", "belongs to `corelog-broker losses`"),
         ("--losses --yes", "--accept"),
         ("scrub --full", "unexpected argument"),
-        ("man tier nothing", "no command \"nothing\""),
+        ("man tier nothing", "unknown command \"nothing\"; see corelog-broker tier --help"),
     ] {
         let error = parse_args(line).unwrap_err().to_string();
         assert!(error.contains(why), "{line}: {error}");
@@ -160,10 +149,10 @@ fn backup_and_restore_subcommands_refuse_a_destination_inside_the_bucket() {
 
 #[test]
 fn each_short_help_fits_two_screens_and_has_examples_that_can_be_pasted() {
-    let paths = list_subcommands_recursively("");
-    assert!(paths.len() > 20, "{paths:?}");
-    for path in paths {
-        let text = help_output(&format!("{path} -h"));
+    let commands = Help::of_all_commands(BROKER_EXECUTABLE);
+    assert!(commands.len() > 20, "{commands:?}");
+    for Help { command, .. } in commands {
+        let text = help_output(&format!("{command} -h"));
         assert!(text.lines().count() <= 48 && text.lines().all(|line| line.len() <= 80), "{text}");
         let examples = text.split_once("Examples:\n").unwrap().1.replace("\\\n", "");
         for example in examples.lines() {
@@ -187,4 +176,46 @@ fn completions_and_manual_pages_list_subcommands_but_not_legacy_flags() {
     }
     let page = help_output("man tier restore").replace("\\-", "-");
     assert!(page.contains("--read-only") && !page.contains("--listen"), "{page}");
+}
+
+#[test]
+fn bash_completes_every_command() {
+    command_line::assert_bash_completes_every_command(BROKER_EXECUTABLE);
+}
+
+#[test]
+fn the_manual_describes_every_option() {
+    command_line::assert_manual_describes_every_option(BROKER_EXECUTABLE);
+}
+
+#[test]
+fn only_the_help_of_the_server_and_of_print_config_lists_tuning_options() {
+    for Help { command, options, .. } in Help::of_all_commands(BROKER_EXECUTABLE) {
+        let lists_tuning = options.iter().any(|it| it == "--shards" || it.starts_with("--engine-"));
+        match command.as_str() {
+            "" | "print-config" => assert!(lists_tuning, "{command}"),
+            "backup" => {
+                assert_eq!(options, ["--self-contained", "--config", "--data", "--tier", "--help"]);
+            }
+            _ => assert!(!lists_tuning && options.len() <= 10, "{command}: {options:?}"),
+        }
+    }
+}
+
+#[test]
+fn tuning_options_that_a_commands_help_omits_work_as_flags_variables_and_keys() {
+    let dir = temp_dir();
+    let file = dir.path().join("broker.toml");
+    std::fs::write(&file, "data = 'd'\nengine_open_files = 77").unwrap();
+    for command in ["backup to", "losses", "tier take-over", "tier hand-over"] {
+        assert!(help_output(&format!("{command} --help")).contains("--shards"), "{command}");
+        let line = format!("corelog-broker {command} --shards 3 --config");
+        let args = line.split(' ').map(OsString::from).chain([file.clone().into()]);
+        let variable = |name: &str| (name == "CORELOG_MEMORY_LIMIT").then(|| "1GiB".into());
+        let settings = config::read(args, variable).unwrap();
+        let broker = &settings.broker;
+        let values = (broker.shards, broker.memory_limit, broker.engine.open_files);
+        assert_eq!(values, (Some(3), Some(1 << 30), 77), "{command}");
+        assert!(settings.warnings().is_empty(), "{command}");
+    }
 }

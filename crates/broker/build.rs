@@ -1,1 +1,0 @@
-../../benches/build.rs
