@@ -299,7 +299,7 @@ impl<P: Platform> LogFiles<P> {
             opened => opened?,
         };
         let file = shared.scheduled_file(IoClass::Metadata, file);
-        let entries = write.write_and_count_total_entries(&file).await?;
+        let entries = write.write_to(&file).await?.total_entries;
         if syncs_index {
             file.sync().await?;
         }

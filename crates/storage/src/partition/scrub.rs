@@ -172,7 +172,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     /// Verifies the local file of `segment`. Returns its end offset, or `None` if it is the active
     /// segment.
     async fn check_local_segment(&self, segment: u64) -> Option<u64> {
-        let (offsets, bytes) = self.inner.files.segment_offsets_and_byte_limit(segment);
+        let extent = self.inner.files.segment_extent(segment);
         match boxed(
             self.repairer.report_segment_if_damaged(segment, &|len| {
                 boxed(self.count_bytes_and_throttle(len))
@@ -191,7 +191,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             }
             Err(error) => self.report_if_failed(Err(error.into())),
         }
-        (bytes == u64::MAX).then_some(offsets.end)
+        extent.is_sealed().then_some(extent.offsets.end)
     }
 
     /// Checks that the bucket lists the evicted `offsets`.

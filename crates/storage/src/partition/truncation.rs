@@ -188,11 +188,9 @@ impl<P: Platform> LogFiles<P> {
         let Some(segment) = self.segments.borrow().segment_containing(offset - 1) else {
             return Ok(None);
         };
-        let audit = boxed(self.audit_and_confirm_damage(
-            IoClass::Repair,
-            self.segment_offsets_and_byte_limit(segment),
-        ))
-        .await?;
+        let audit =
+            boxed(self.audit_and_confirm_damage(IoClass::Repair, self.segment_extent(segment)))
+                .await?;
         let Some(run) = audit.runs.iter().rfind(|run| run.offsets.start < offset) else {
             return Ok(boxed(self.open_segment_file(segment))
                 .await?

@@ -20,6 +20,26 @@ const VALID_BATCH_RUNS_MAX: usize = 4096;
 /// aborts the read.
 pub(crate) type Throttle<'a> = dyn Fn(u64) -> BoxFuture<'a, Result<(), IoError>> + 'a;
 
+/// The part of a segment's file that an audit reads.
+#[derive(Debug, Clone)]
+pub(crate) struct SegmentExtent {
+    /// The offsets that the file should hold.
+    pub(crate) offsets: Range<u64>,
+    /// The number of bytes to read from the start of the file; `u64::MAX` for all of them.
+    pub(crate) bytes: u64,
+}
+
+impl SegmentExtent {
+    /// The whole file of a sealed segment.
+    pub(crate) fn sealed(offsets: Range<u64>) -> Self {
+        SegmentExtent { offsets, bytes: u64::MAX }
+    }
+
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.bytes == u64::MAX
+    }
+}
+
 /// A sequence of consecutive valid batches.
 #[derive(Debug, Clone)]
 pub(crate) struct ValidBatchRun {
@@ -48,14 +68,15 @@ impl SegmentAudit {
             || matches!(&self.runs[..], [run] if run.positions == (0..self.segment_len))
     }
 
-    /// Audits the first `bytes` of `file`, which should hold `offsets`.
+    /// Audits `extent` of `file`, which must have that many bytes.
     pub(crate) async fn of_file<F: File>(
         file: &F,
         partition_id: u32,
-        (offsets, bytes): (Range<u64>, u64),
+        extent: SegmentExtent,
         hints: Vec<IndexEntry>,
         pace: &Throttle<'_>,
     ) -> Result<SegmentAudit, IoError> {
+        let SegmentExtent { offsets, bytes } = extent;
         let mut audit = SegmentAudit { segment_len: bytes, ..SegmentAudit::default() };
         let mut walk = Walk::new(partition_id, offsets, 0..bytes, hints);
         let (mut at, mut unreadable_below) = (0, 0);

@@ -14,7 +14,7 @@ use crate::condition::Operation;
 use crate::dir::DirReader;
 use crate::error::{PollError, newer_format_error};
 use crate::resources::scheduler::IoClass;
-use crate::segment::audit::{SegmentAudit, Throttle};
+use crate::segment::audit::{SegmentAudit, SegmentExtent, Throttle};
 use crate::segment::index::SparseIndex;
 use crate::tier::TierError;
 
@@ -34,29 +34,32 @@ impl<P: Platform> LogFiles<P> {
         }
     }
 
-    /// Returns the offset range of `segment` and the number of bytes to read: the written length if
-    /// the segment is active, or `u64::MAX` if it is sealed.
-    pub(crate) fn segment_offsets_and_byte_limit(&self, segment: u64) -> (Range<u64>, u64) {
+    /// Returns the extent of `segment`: its written part if it is active, or else its whole file.
+    pub(crate) fn segment_extent(&self, segment: u64) -> SegmentExtent {
         let written = self.writer_view.extent().written_end;
         match self.segments.borrow().next_base_offset(segment) {
-            Some(end) => (segment..end, u64::MAX),
-            None => (segment..written.next_offset, written.position),
+            Some(end) => SegmentExtent::sealed(segment..end),
+            None => {
+                SegmentExtent { offsets: segment..written.next_offset, bytes: written.position }
+            }
         }
     }
 
-    /// Verifies up to `bytes` of the file that should hold `offsets`. A missing file holds nothing.
+    /// Verifies `extent` of a segment's file. A missing file holds nothing.
     pub(crate) async fn audit_segment_file(
         &self,
         class: IoClass,
-        (offsets, bytes): (Range<u64>, u64),
+        extent: SegmentExtent,
         throttle: &Throttle<'_>,
     ) -> Result<SegmentAudit, IoError> {
+        let SegmentExtent { offsets, bytes } = extent;
         let hints = self.load_index(offsets.start).await.entries().to_vec();
         let Some((file, len)) = boxed(self.open_segment_file(offsets.start)).await? else {
             return Ok(SegmentAudit::default());
         };
         let path = self.log_path(offsets.start);
-        let (file, extent) = (self.shared.scheduled_file(class, file), (offsets, bytes.min(len)));
+        let file = self.shared.scheduled_file(class, file);
+        let extent = SegmentExtent { offsets, bytes: bytes.min(len) };
         let audit =
             SegmentAudit::of_file(&file, self.location.partition_id, extent, hints, throttle)
                 .await?;
@@ -67,7 +70,7 @@ impl<P: Platform> LogFiles<P> {
     pub(crate) async fn audit_and_confirm_damage(
         &self,
         class: IoClass,
-        extent: (Range<u64>, u64),
+        extent: SegmentExtent,
     ) -> Result<SegmentAudit, IoError> {
         let audit = async || {
             boxed(self.audit_segment_file(
@@ -77,14 +80,14 @@ impl<P: Platform> LogFiles<P> {
             ))
             .await
         };
-        let confirmed = SegmentAudit::run_twice_if_damaged(extent.0.clone(), audit).await?;
-        confirmed.ok_or_else(|| self.inconsistent_reads_error(extent.0.start))
+        let confirmed = SegmentAudit::run_twice_if_damaged(extent.offsets.clone(), audit).await?;
+        confirmed.ok_or_else(|| self.inconsistent_reads_error(extent.offsets.start))
     }
 
     /// Like [`LogFiles::audit_and_confirm_damage`], for the whole sealed file that should hold
     /// `offsets`.
     pub(crate) async fn audit_sealed(&self, offsets: Range<u64>) -> Result<SegmentAudit, IoError> {
-        boxed(self.audit_and_confirm_damage(IoClass::Repair, (offsets, u64::MAX))).await
+        boxed(self.audit_and_confirm_damage(IoClass::Repair, SegmentExtent::sealed(offsets))).await
     }
 
     /// The index file of `segment`; empty if it cannot be read.

@@ -10,7 +10,7 @@ use corelog_io::{IoError, IoOp, Platform};
 use super::LogFiles;
 use crate::condition::Operation;
 use crate::resources::scheduler::IoClass;
-use crate::segment::audit::SegmentAudit;
+use crate::segment::audit::{SegmentAudit, SegmentExtent};
 
 /// The state of a sealed segment's file, as far as its length shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,8 +97,8 @@ impl<P: Platform> LogFiles<P> {
         let throttle =
             |_| boxed(ready(self.status.check_not_refused(Operation::Backup).map_err(refused)));
         let audit = async || {
-            boxed(self.audit_segment_file(IoClass::Repair, (offsets.clone(), bytes), &throttle))
-                .await
+            let extent = SegmentExtent { offsets: offsets.clone(), bytes };
+            boxed(self.audit_segment_file(IoClass::Repair, extent, &throttle)).await
         };
         let audit = SegmentAudit::run_twice_if_damaged(offsets.clone(), audit).await?;
         let audit = audit.ok_or_else(|| self.inconsistent_reads_error(offsets.start))?;

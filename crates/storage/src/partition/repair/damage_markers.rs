@@ -53,7 +53,7 @@ impl<P: Platform> Repairer<P> {
 
     /// Verifies a segment that a reader suspects, unless its damage is known already.
     pub(crate) fn verify_in_background(self: &Rc<Self>, segment: u64) {
-        let offsets = self.log.segment_offsets_and_byte_limit(segment).0;
+        let offsets = self.log.segment_extent(segment).offsets;
         if self.log.base_offset_of_segment_containing(segment) == Some(segment)
             && self.log.is_unresolved_loss(&offsets)
             && !self.state.borrow().reports_by_segment.contains_key(&segment)
@@ -85,16 +85,14 @@ impl<P: Platform> Repairer<P> {
         throttle: &Throttle<'_>,
     ) -> Result<bool, IoError> {
         let find_damage = async || {
-            let (offsets, bytes) = self.log.segment_offsets_and_byte_limit(segment);
-            let audit = boxed(self.log.audit_segment_file(
-                IoClass::Scrub,
-                (offsets.clone(), bytes),
-                throttle,
-            ))
-            .await?;
+            let extent = self.log.segment_extent(segment);
+            let audit =
+                boxed(self.log.audit_segment_file(IoClass::Scrub, extent.clone(), throttle))
+                    .await?;
             boxed(self.withdraw_losses_found_intact(&audit)).await?;
-            let unaccepted =
-                audit.lost_offsets(offsets).filter(|lost| !self.log.accepted_losses.covers(lost));
+            let unaccepted = audit
+                .lost_offsets(extent.offsets)
+                .filter(|lost| !self.log.accepted_losses.covers(lost));
             let lost = unaccepted.min_by_key(|lost| !self.log.is_unresolved_loss(lost));
             let lost = lost.filter(|lost| {
                 self.log.base_offset_of_segment_containing(lost.start) == Some(segment)

@@ -171,7 +171,7 @@ impl<P: Platform> Repairer<P> {
             if result.is_err() {
                 next = bucket_end;
             } else if let Some(segment) = self.log.base_offset_of_segment_containing(at) {
-                next = self.log.segment_offsets_and_byte_limit(segment).0.end;
+                next = self.log.segment_extent(segment).offsets.end;
                 result = boxed(self.find_local_losses(segment, search)).await;
             } else {
                 result = boxed(self.find_evicted_losses(at, search)).await;
@@ -246,20 +246,18 @@ impl<P: Platform> Repairer<P> {
         segment: u64,
         search: &mut LossSearch,
     ) -> LossSearchResult {
-        let ((offsets, bytes), earlier) =
-            (self.log.segment_offsets_and_byte_limit(segment), search.losses.len());
+        let (extent, earlier) = (self.log.segment_extent(segment), search.losses.len());
+        let offsets = extent.offsets.clone();
         let is_reported = self.state.borrow().reports_by_segment.contains_key(&segment);
         if !(search.verifies_all_segments
             || is_reported
             || self.log.accepted_losses.overlaps(&offsets)
-            || (bytes == u64::MAX
+            || (extent.is_sealed()
                 && !matches!(self.log.check_sealed_file(segment).await, SealedFile::Whole(_))))
         {
             return Ok(());
         }
-        let audit =
-            boxed(self.log.audit_and_confirm_damage(IoClass::Scrub, (offsets.clone(), bytes)))
-                .await?;
+        let audit = boxed(self.log.audit_and_confirm_damage(IoClass::Scrub, extent)).await?;
         for lost in audit
             .lost_offsets(offsets.clone())
             .filter(|_| self.log.base_offset_of_segment_containing(segment).is_some())

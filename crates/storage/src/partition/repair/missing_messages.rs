@@ -17,9 +17,8 @@ impl<P: Platform> Repairer<P> {
             return 0;
         }
         let (state, segments) = (self.state.borrow(), self.log.segments.borrow());
-        let messages = |segment| {
-            self.count_retained_offsets(self.log.segment_offsets_and_byte_limit(segment).0)
-        };
+        let messages =
+            |segment| self.count_retained_offsets(self.log.segment_extent(segment).offsets);
         let mut missing = state.repairing_segment_and_messages_left.map_or(0, |(_, left)| left);
         missing += state
             .unresolved_segments()

@@ -41,10 +41,9 @@ impl<P: Platform> Repairer<P> {
         } else if !self.try_reserve_disk_space(0) {
             return Err(RepairError::Postponed);
         }
-        let (began_us, (offsets, bytes)) =
-            (clock.now_us(), log.segment_offsets_and_byte_limit(segment));
-        let audit =
-            boxed(log.audit_and_confirm_damage(IoClass::Repair, (offsets.clone(), bytes))).await?;
+        let (began_us, extent) = (clock.now_us(), log.segment_extent(segment));
+        let offsets = extent.offsets.clone();
+        let audit = boxed(log.audit_and_confirm_damage(IoClass::Repair, extent.clone())).await?;
         *read_duration = Duration::from_micros(clock.now_us().saturating_sub(began_us));
         let lost = audit.lost_offsets(offsets.clone()).min_by_key(|it| !log.is_unresolved_loss(it));
         let Some(lost) = lost else { return Ok(()) };
@@ -67,7 +66,7 @@ impl<P: Platform> Repairer<P> {
             Err(why) => return Err(RepairError::Source { offsets: lost, why }),
             Ok(_) => {}
         }
-        if bytes != u64::MAX {
+        if !extent.is_sealed() {
             log.partition().seal_if_older(Duration::ZERO).await;
             let is_sealed = log.segments.borrow().active_base_offset() > segment;
             return if is_sealed {
@@ -140,9 +139,9 @@ impl<P: Platform> Repairer<P> {
         if log.clamp_to_retained_offsets(offsets.clone()) == *offsets {
             return false;
         }
-        let extent = log.segment_offsets_and_byte_limit(segment);
+        let extent = log.segment_extent(segment);
         let audit = boxed(log.audit_and_confirm_damage(IoClass::Repair, extent.clone())).await;
-        audit.is_ok_and(|audit| self.are_all_losses_resolved(&audit, extent.0))
+        audit.is_ok_and(|audit| self.are_all_losses_resolved(&audit, extent.offsets))
     }
 
     /// Called when the file that should hold `offsets` cannot be completed. Returns the offset at

@@ -287,7 +287,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
         {
             // Errors are ignored. If the index is missing, the next recovery rebuilds it from the
             // segment.
-            let _ = write.write_and_count_total_entries(&file).await;
+            let _ = write.write_to(&file).await;
             let _ = file.close().await;
         }
         Ok(())

@@ -26,7 +26,7 @@ use crate::consumers::OffsetFilePresence;
 use crate::dir::DirReader;
 use crate::dir::manifest::{LoadedManifest, ManifestBounds, ManifestState};
 use crate::error::OpenError;
-use crate::segment::audit::SegmentAudit;
+use crate::segment::audit::{SegmentAudit, SegmentExtent};
 
 /// The information in a partition's directory, other than the log itself, that the running
 /// partition needs.
@@ -222,7 +222,7 @@ impl DirSurvey {
         // `segment` begins below `start`. Either it contains `start`, or it is a leftover of a trim
         // and the first retained segment is lost. Read its batches to find out which.
         let file = dir.open(&self.file_name(segment)).await?;
-        let extent = (segment..u64::MAX, file.len().await?);
+        let extent = SegmentExtent { offsets: segment..u64::MAX, bytes: file.len().await? };
         let audit =
             SegmentAudit::of_file(&file, dir.location.partition_id, extent, Vec::new(), &|_| {
                 boxed(async { Ok(()) })

@@ -225,7 +225,7 @@ mod tests {
                 let entry = IndexEntry { base_offset: 400, base_timestamp: 9, position: 1 << 20 };
                 index.record_batch(entry, step);
                 let write = index.prepare_write(|len| disk.alloc(len)).unwrap();
-                index.mark_saved(write.write_and_count_total_entries(&file).await.unwrap());
+                index.mark_saved(write.write_to(&file).await.unwrap().total_entries);
                 assert!(!index.has_unsaved_changes());
                 assert_eq!(load_from_path(&disk, path, step).await.unwrap(), index, "{step}");
             });

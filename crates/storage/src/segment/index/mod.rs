@@ -141,6 +141,11 @@ pub(crate) fn encode(entries: &[IndexEntry]) -> Vec<u8> {
     entries.iter().map(IndexEntry::encode).collect::<Vec<_>>().into_flattened()
 }
 
+/// An index file after a successful [`IndexWrite`].
+pub(crate) struct SavedIndex {
+    pub(crate) total_entries: usize,
+}
+
 /// One write of an index file.
 pub(crate) struct IndexWrite<S> {
     file_position: u64,
@@ -150,14 +155,13 @@ pub(crate) struct IndexWrite<S> {
 
 impl<S: corelog_io::SharedBytes> IndexWrite<S> {
     /// Performs the write, and truncates the padding so that other readers see no all-zero entries.
-    /// Returns the number of entries that the file then holds.
-    pub(crate) async fn write_and_count_total_entries<F: File<Bytes = S>>(
+    pub(crate) async fn write_to<F: File<Bytes = S>>(
         self,
         file: &F,
-    ) -> Result<usize, IoError> {
+    ) -> Result<SavedIndex, IoError> {
         file.write_at(self.bytes, self.file_position).await?;
         file.set_len((self.entries_after_write * INDEX_ENTRY_LEN) as u64).await?;
-        Ok(self.entries_after_write)
+        Ok(SavedIndex { total_entries: self.entries_after_write })
     }
 }
 
