@@ -18,6 +18,7 @@ use crate::recover::{
 };
 use crate::resources::Shared;
 use crate::tier::recorded_gaps;
+use crate::tier::remote::ReconciledAs;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// Opens a partition whose directory is missing or empty, in [`Condition::DirectoryLost`].
@@ -75,7 +76,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         // Refuse every change to the directory, so that consumer offsets are kept in memory only.
         inner.files.dir.record_first_failure(&fault);
         inner.files.checkpoints.close();
-        inner.view.remote.iter().for_each(|remote| remote.mark_reconciled(false));
+        inner.view.remote.iter().for_each(|remote| remote.mark_reconciled(ReconciledAs::NonOwner));
         let report = OpenReport {
             row: "missing segment",
             why: "the partition's files are missing; it serves what the bucket holds",

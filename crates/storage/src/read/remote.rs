@@ -20,9 +20,9 @@ use crate::error::PollError;
 use crate::resources::BytesOf;
 use crate::signal::wait_for_either;
 use crate::tier::Tier;
-use crate::tier::cache::FetchedBatches;
+use crate::tier::cache::{FetchReason, FetchedBatches};
 use crate::tier::fetch::{CacheMiss, SegmentObject};
-use crate::tier::remote::{DamageState, RemoteLog};
+use crate::tier::remote::{DamageState, LossEvidence, LossStatus, RemoteLog};
 
 /// The maximum number of a shard's polls that may wait for the store, so that they do not crowd out
 /// other requests.
@@ -52,10 +52,11 @@ pub(super) async fn serve_from_bucket<P: Platform>(
             return wait_until_evicted_segments_listed(view, remote).await;
         }
         _ if offset < remote.local_start_offset.get()
-            && !remote.confirm_loss_or_request_manifest(offset, false) =>
+            && remote.confirm_loss(offset, LossEvidence::MissingOrDamaged)
+                == LossStatus::Unconfirmed =>
         {
             return wait_for_manifest(view, remote, || {
-                remote.confirm_loss_or_request_manifest(offset, false)
+                remote.confirm_loss(offset, LossEvidence::MissingOrDamaged) == LossStatus::Confirmed
             })
             .await;
         }
@@ -70,7 +71,7 @@ pub(super) async fn serve_from_bucket<P: Platform>(
     let (tier, may_wait) =
         (reader.tier, max_bytes - selection.bytes_left() < ENOUGH_BYTES_TO_REPLY_EARLY);
     let attempt = || {
-        let entry = tier.get_or_fetch_range(reader.object, offset, false)?;
+        let entry = tier.get_or_fetch_range(reader.object, offset, FetchReason::Poll)?;
         let served = select_and_check_past_midpoint(
             view,
             tier,
@@ -166,7 +167,7 @@ pub(crate) async fn offset_at_time_in_bucket<P: Platform>(
         let reader = RemoteSegmentReader::new(view, remote, segment)?;
         let (tier, object) = (reader.tier, reader.object);
         let older = || {
-            tier.with_index(object, false, |index| {
+            tier.with_index(object, FetchReason::Poll, |index| {
                 let older = index.iter().take_while(|entry| entry.base_timestamp < time).last();
                 older.filter(|_| !segment.time_goes_back).map_or(segment.base, |e| e.base_offset)
             })
@@ -178,7 +179,7 @@ pub(crate) async fn offset_at_time_in_bucket<P: Platform>(
         }
         while offset < segment.end {
             let attempt = || {
-                let entry = tier.get_or_fetch_range(object, offset, false)?;
+                let entry = tier.get_or_fetch_range(object, offset, FetchReason::Poll)?;
                 let FetchedBatches { locations, damaged_ranges: lost, .. } =
                     tier.cached_batches(&entry)?;
                 let found = locations.iter().find(|batch| batch.timestamp >= time);
@@ -258,6 +259,10 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
         })
     }
 
+    fn confirm_loss(&self, evidence: LossEvidence) -> LossStatus {
+        self.remote.confirm_loss(self.object.segment.base, evidence)
+    }
+
     /// Like [`RemoteSegmentReader::retry_until_timeout`], for an `attempt` that may find damage.
     async fn retry_read_and_confirm_loss<T>(
         &self,
@@ -266,9 +271,7 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
     ) -> Result<T, PollError> {
         let confirmed = || match attempt()? {
             Err(_)
-                if !self
-                    .remote
-                    .confirm_loss_or_request_manifest(self.object.segment.base, false) =>
+                if self.confirm_loss(LossEvidence::MissingOrDamaged) == LossStatus::Unconfirmed =>
             {
                 Err(CacheMiss::RetryLater)
             }
@@ -312,7 +315,8 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
                 Err(CacheMiss::Fetching(arrival)) => Some(arrival),
                 Err(CacheMiss::RetryLater) => None,
                 Err(CacheMiss::ObjectMissing)
-                    if !self.remote.confirm_loss_or_request_manifest(segment.base, false) =>
+                    if self.confirm_loss(LossEvidence::MissingOrDamaged)
+                        == LossStatus::Unconfirmed =>
                 {
                     None
                 }
@@ -320,7 +324,8 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
                 Err(CacheMiss::Failed(error))
                     if error.kind == StoreErrorKind::Conflict
                         && !has_timed_out
-                        && !self.remote.confirm_loss_or_request_manifest(segment.base, true) =>
+                        && self.confirm_loss(LossEvidence::OtherObject)
+                            == LossStatus::Unconfirmed =>
                 {
                     None
                 }

@@ -26,8 +26,36 @@ const FETCH_RESULT_RETENTION_TIME: Duration = Duration::from_secs(1);
 const ENTRY_COST_BYTES_MIN: u64 = 16 << 10;
 const FETCH_BYTES_PER_READER_MIN: u64 = 64 << 10;
 
-/// The partition's incarnation, whether the entry is an index, and the entry's first offset.
-pub(crate) type IncarnationIsIndexOffsetKey = (u64, bool, u64);
+/// What a cache entry holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum EntryKind {
+    Batches,
+    Index,
+}
+
+/// Identifies a cache entry. The entries of one partition and kind are ordered by offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CacheKey {
+    pub(crate) incarnation: u64,
+    pub(crate) kind: EntryKind,
+    /// The entry's first offset.
+    pub(crate) offset: u64,
+}
+
+/// Why data is fetched from the object store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FetchReason {
+    /// A poll needs it now.
+    Poll,
+    ReadAhead,
+}
+
+/// What is known about a [`CacheEntry`] before it is fetched.
+pub(super) struct PlannedEntry {
+    pub(super) end_offset: u64,
+    pub(super) len: u64,
+    pub(super) bytes_read_sequentially_before: u64,
+}
 
 /// The result of a fetch from the object store.
 pub(crate) enum FetchedContent {
@@ -147,7 +175,7 @@ impl CacheEntry {
 }
 
 pub(crate) struct RemoteCache {
-    entries: RefCell<BTreeMap<IncarnationIsIndexOffsetKey, Rc<CacheEntry>>>,
+    entries: RefCell<BTreeMap<CacheKey, Rc<CacheEntry>>>,
     limit_bytes: u64,
 }
 
@@ -164,28 +192,29 @@ impl RemoteCache {
     /// or batches).
     pub(crate) fn entry_containing_offset(
         &self,
-        key: IncarnationIsIndexOffsetKey,
+        key: CacheKey,
         now_us: u64,
     ) -> Option<Rc<CacheEntry>> {
         let mut entries = self.entries.borrow_mut();
-        let (found, entry) = entries.range((key.0, key.1, 0)..=key).next_back()?;
+        let (found, entry) = entries.range(CacheKey { offset: 0, ..key }..=key).next_back()?;
         let (found, entry) = (*found, Rc::clone(entry));
         if entry.is_expired_failure(now_us) {
             entries.remove(&found);
             return None;
         }
-        (key.2 < entry.end_offset).then_some(entry)
+        (key.offset < entry.end_offset).then_some(entry)
     }
 
     /// Drops all entries of a partition. Called when one of its objects was replaced.
     pub(crate) fn invalidate_partition(&self, incarnation: u64) {
-        self.entries.borrow_mut().retain(|key, _| key.0 != incarnation);
+        self.entries.borrow_mut().retain(|key, _| key.incarnation != incarnation);
     }
 
     /// Returns the first offset of the next entry after `key`, for the same partition and kind.
-    pub(super) fn next_cached_offset(&self, key: IncarnationIsIndexOffsetKey) -> Option<u64> {
-        let range = (key.0, key.1, key.2 + 1)..=(key.0, key.1, u64::MAX);
-        self.entries.borrow().range(range).next().map(|(key, _)| key.2)
+    pub(super) fn next_cached_offset(&self, key: CacheKey) -> Option<u64> {
+        let range =
+            CacheKey { offset: key.offset + 1, ..key }..=CacheKey { offset: u64::MAX, ..key };
+        self.entries.borrow().range(range).next().map(|(key, _)| key.offset)
     }
 
     /// The largest range size at which the cache can hold one range for every reader.
@@ -199,23 +228,24 @@ impl RemoteCache {
     /// there is currently no space.
     pub(super) fn reserve_entry_for_fetch(
         &self,
-        key: IncarnationIsIndexOffsetKey,
-        (end_offset, len, sequential_bytes): (u64, u64, u64),
-        is_read_ahead: bool,
+        key: CacheKey,
+        planned: PlannedEntry,
+        reason: FetchReason,
         now_us: u64,
     ) -> Option<Rc<CacheEntry>> {
+        let PlannedEntry { end_offset, len, bytes_read_sequentially_before } = planned;
         let mut bytes = self.used_bytes();
         let (mut entries, cost) = (self.entries.borrow_mut(), len.max(ENTRY_COST_BYTES_MIN));
-        let is_protected = |entry: &CacheEntry| match is_read_ahead {
-            true => entry.is_still_needed(now_us),
-            false => entry.is_pinned(now_us),
+        let is_protected = |entry: &CacheEntry| match reason {
+            FetchReason::ReadAhead => entry.is_still_needed(now_us),
+            FetchReason::Poll => entry.is_pinned(now_us),
         };
         let protected_bytes: u64 =
             entries.values().filter(|e| is_protected(e)).map(|e| e.cost_bytes.get()).sum();
-        let fits = match is_read_ahead {
-            true => protected_bytes + cost <= self.limit_bytes / 2,
+        let fits = match reason {
+            FetchReason::ReadAhead => protected_bytes + cost <= self.limit_bytes / 2,
             // A batch larger than the cache is admitted when no other entry is pinned.
-            false => protected_bytes + cost <= self.limit_bytes || protected_bytes == 0,
+            FetchReason::Poll => protected_bytes + cost <= self.limit_bytes || protected_bytes == 0,
         };
         if !fits {
             return None;
@@ -228,15 +258,14 @@ impl RemoteCache {
             let Some(oldest) = oldest.map(|(key, _)| *key) else { break };
             bytes -= entries.remove(&oldest).map_or(0, |entry| entry.cost_bytes.get());
         }
-        let stage = Cell::new(if is_read_ahead {
-            EntryUsageState::InUse
-        } else {
-            EntryUsageState::Requested
+        let stage = Cell::new(match reason {
+            FetchReason::ReadAhead => EntryUsageState::InUse,
+            FetchReason::Poll => EntryUsageState::Requested,
         });
         let entry = Rc::new(CacheEntry {
             end_offset,
             len,
-            bytes_read_sequentially_before: sequential_bytes,
+            bytes_read_sequentially_before,
             usage_state: stage,
             cost_bytes: cost.into(),
             ..CacheEntry::default()

@@ -15,7 +15,10 @@ use corelog_io::task::boxed;
 use corelog_io::{Platform, Spawn};
 
 use super::Tier;
-use super::cache::{CacheEntry, FetchedBatch, FetchedBatches, FetchedContent};
+use super::cache::{
+    CacheEntry, CacheKey, EntryKind, FetchReason, FetchedBatch, FetchedBatches, FetchedContent,
+    PlannedEntry,
+};
 use crate::signal::SignalWait;
 
 /// The size of a fetch for a sequential reader. Other readers fetch `NON_SEQUENTIAL_FETCH_BYTES`.
@@ -51,6 +54,14 @@ pub(crate) enum CacheMiss {
     Failed(StoreError),
 }
 
+/// A range of a log object that is fetched at once.
+struct FetchRange {
+    offsets: Range<u64>,
+    positions: Range<u64>,
+    /// The index entries inside the range; `None` if the index was not read.
+    hints: Option<Vec<IndexEntry>>,
+}
+
 impl FetchedContent {
     fn to_miss(&self) -> CacheMiss {
         match self {
@@ -67,16 +78,16 @@ impl<P: Platform> Tier<P> {
         self: &Rc<Self>,
         object: SegmentObject,
         offset: u64,
-        is_read_ahead: bool,
+        reason: FetchReason,
     ) -> Result<Rc<CacheEntry>, CacheMiss> {
-        let (key, now_us, segment) =
-            ((object.incarnation, false, offset), self.now_us(), object.segment);
+        let key = CacheKey { incarnation: object.incarnation, kind: EntryKind::Batches, offset };
+        let (now_us, segment) = (self.now_us(), object.segment);
         if let Some(entry) = self.cache.entry_containing_offset(key, now_us) {
             return Ok(entry);
         }
-        let before = offset
-            .checked_sub(1)
-            .and_then(|last| self.cache.entry_containing_offset((key.0, false, last), now_us));
+        let before = offset.checked_sub(1).and_then(|last| {
+            self.cache.entry_containing_offset(CacheKey { offset: last, ..key }, now_us)
+        });
         let sequential_bytes =
             before.map_or(0, |before| before.bytes_read_sequentially_before + before.len);
         let wanted =
@@ -85,26 +96,28 @@ impl<P: Platform> Tier<P> {
         let cached = self.cache.next_cached_offset(key).unwrap_or(u64::MAX);
         let is_uncached = self
             .cache
-            .next_cached_offset((key.0, false, segment.base))
+            .next_cached_offset(CacheKey { offset: segment.base, ..key })
             .is_none_or(|at| at >= segment.end);
-        let (offsets, positions, hints) = match segment.bytes <= share && is_uncached {
+        let range = match segment.bytes <= share && is_uncached {
             // A small segment is fetched whole, without its index.
-            true => (segment.base..segment.end, 0..segment.bytes, None),
-            false => self.with_index(object, is_read_ahead, |index| {
-                offsets_and_positions_to_fetch(index, &segment, offset, wanted.min(share), cached)
+            true => FetchRange {
+                offsets: segment.base..segment.end,
+                positions: 0..segment.bytes,
+                hints: None,
+            },
+            false => self.with_index(object, reason, |index| {
+                range_to_fetch(index, &segment, offset, wanted.min(share), cached)
             })?,
         };
-        let extent = (offsets.end, positions.end - positions.start, sequential_bytes);
-        let entry = self.cache.reserve_entry_for_fetch(
-            (key.0, false, offsets.start),
-            extent,
-            is_read_ahead,
-            now_us,
-        );
+        let planned = PlannedEntry {
+            end_offset: range.offsets.end,
+            len: range.positions.end - range.positions.start,
+            bytes_read_sequentially_before: sequential_bytes,
+        };
+        let key = CacheKey { offset: range.offsets.start, ..key };
+        let entry = self.cache.reserve_entry_for_fetch(key, planned, reason, now_us);
         let entry = entry.ok_or(CacheMiss::RetryLater)?;
-        self.spawn_fetch(&entry, async move |it| {
-            it.fetch_batches(object, offsets, positions, hints).await
-        });
+        self.spawn_fetch(&entry, async move |it| it.fetch_batches(object, range).await);
         Ok(entry)
     }
 
@@ -123,18 +136,26 @@ impl<P: Platform> Tier<P> {
     pub(crate) fn with_index<T>(
         self: &Rc<Self>,
         object: SegmentObject,
-        is_read_ahead: bool,
+        reason: FetchReason,
         query: impl FnOnce(&[IndexEntry]) -> T,
     ) -> Result<T, CacheMiss> {
         let (segment, now_us) = (object.segment, self.now_us());
-        let key = (object.incarnation, true, segment.base);
+        let key = CacheKey {
+            incarnation: object.incarnation,
+            kind: EntryKind::Index,
+            offset: segment.base,
+        };
         let entry = match self.cache.entry_containing_offset(key, now_us) {
             Some(entry) => entry,
             None => {
-                let extent = (segment.end, segment.bytes / 2048, 0);
+                let planned = PlannedEntry {
+                    end_offset: segment.end,
+                    len: segment.bytes / 2048,
+                    bytes_read_sequentially_before: 0,
+                };
                 let entry = self
                     .cache
-                    .reserve_entry_for_fetch(key, extent, is_read_ahead, now_us)
+                    .reserve_entry_for_fetch(key, planned, reason, now_us)
                     .ok_or(CacheMiss::RetryLater)?;
                 self.spawn_fetch(&entry, async move |tier| {
                     Ok(boxed(tier.download_or_rebuild_index(object))
@@ -165,7 +186,7 @@ impl<P: Platform> Tier<P> {
             .clamp(1, READ_AHEAD_FULL_SIZE_RANGES_MAX * self.max_fetch_bytes.get());
         for _ in 0..READ_AHEAD_RANGES_MAX {
             let Some(object) = object_containing(offset).filter(|_| ahead < wanted) else { return };
-            match self.get_or_fetch_range(object, offset, true) {
+            match self.get_or_fetch_range(object, offset, FetchReason::ReadAhead) {
                 Ok(next) => (offset, ahead) = (next.end_offset, ahead + next.len),
                 Err(miss) => {
                     return entry
@@ -201,10 +222,9 @@ impl<P: Platform> Tier<P> {
     async fn fetch_batches(
         &self,
         object: SegmentObject,
-        offsets: Range<u64>,
-        positions: Range<u64>,
-        mut hints: Option<Vec<IndexEntry>>,
+        range: FetchRange,
     ) -> Result<Option<FetchedContent>, StoreError> {
+        let FetchRange { offsets, positions, mut hints } = range;
         if object.segment.bytes == 0 {
             return Ok(None);
         }
@@ -345,16 +365,15 @@ impl<P: Platform> Tier<P> {
     }
 }
 
-/// Returns the offsets, positions and index entries of a range of about `len` bytes that contains
-/// `offset`. The range ends no later than `next_cached_offset`, the next offset that is already in
-/// the cache.
-fn offsets_and_positions_to_fetch(
+/// Returns a range of about `len` bytes that contains `offset`. It ends no later than
+/// `next_cached_offset`, the next offset that is already in the cache.
+fn range_to_fetch(
     index: &[IndexEntry],
     segment: &RemoteSegment,
     offset: u64,
     len: u64,
     next_cached_offset: u64,
-) -> (Range<u64>, Range<u64>, Option<Vec<IndexEntry>>) {
+) -> FetchRange {
     let (before, after) = index.split_at(index.partition_point(|e| e.base_offset <= offset));
     let (first, from) = before.last().map_or((segment.base, 0), |e| (e.base_offset, e.position));
     let inside =
@@ -363,5 +382,5 @@ fn offsets_and_positions_to_fetch(
         after.get(inside).map_or((segment.end, segment.bytes), |e| (e.base_offset, e.position));
     // Limit the length, because two entries can be far apart if the segment is damaged.
     let to = to.min(from + len + NON_SEQUENTIAL_FETCH_BYTES + BATCH_BYTES_MAX);
-    (first..end, from..to, Some(after[..inside].to_vec()))
+    FetchRange { offsets: first..end, positions: from..to, hints: Some(after[..inside].to_vec()) }
 }

@@ -3,7 +3,7 @@
 use corelog_format::tier::{Fork, RemoteManifest, RemoteSegment};
 use corelog_io::sort;
 
-use super::manifest_rebuild::generation_attempt_and_offset;
+use super::manifest_rebuild::upload_id;
 
 /// A sealed segment with local files.
 #[derive(Debug, Clone, Copy)]
@@ -59,9 +59,7 @@ pub(crate) fn union_of_manifests(
 ) -> Vec<RemoteSegment> {
     let is_replaced = |segment: &RemoteSegment, other: &RemoteManifest| {
         let mut overlapping = other.from(segment.base).iter().take_while(|s| s.base < segment.end);
-        overlapping.any(|other| {
-            generation_attempt_and_offset(other) > generation_attempt_and_offset(segment)
-        })
+        overlapping.any(|other| upload_id(other) > upload_id(segment))
     };
     let start = in_bucket.start.max(local_copy.start);
     let ours = local_copy.from(start).iter().filter(|segment| !is_replaced(segment, in_bucket));

@@ -64,9 +64,22 @@ pub async fn recorded_gaps(
 ) -> Result<Vec<Range<u64>>, TierError> {
     Ok(boxed(ObjectListing::load(store, incarnation))
         .await?
-        .loss_marker_keys_and_offsets()
-        .map(|(_, gap)| gap)
+        .loss_markers()
+        .map(|marker| marker.offsets)
         .collect())
+}
+
+/// An object that records an accepted loss.
+pub(crate) struct LossMarker<'a> {
+    pub(crate) key: &'a str,
+    pub(crate) offsets: Range<u64>,
+}
+
+/// A log or index object in the bucket.
+pub(crate) struct ListedObject<'a> {
+    pub(crate) key: &'a str,
+    pub(crate) segment: RemoteSegment,
+    pub(crate) kind: FileKind,
 }
 
 /// The objects of one partition, and their lengths.
@@ -99,7 +112,7 @@ impl ObjectListing {
                 }
             }
         }
-        sort::by_key(&mut preserved_segments, generation_attempt_and_offset);
+        sort::by_key(&mut preserved_segments, upload_id);
         let restores = objects.keys().filter_map(|key| parse_restore_key(key)).collect();
         Ok(ObjectListing {
             incarnation,
@@ -132,43 +145,42 @@ impl ObjectListing {
         self.object_len_by_key.contains_key(&segment.key(self.incarnation, FileKind::Index))
     }
 
-    pub(crate) fn loss_marker_keys_and_offsets(&self) -> impl Iterator<Item = (&str, Range<u64>)> {
-        self.object_len_by_key
-            .keys()
-            .filter_map(|key| Some((&**key, parse_gap_file_name(key.split_once('/')?.1)?)))
+    pub(crate) fn loss_markers(&self) -> impl Iterator<Item = LossMarker<'_>> {
+        self.object_len_by_key.keys().filter_map(|key| {
+            Some(LossMarker { key, offsets: parse_gap_file_name(key.split_once('/')?.1)? })
+        })
     }
 
     /// The log and index objects that do not belong to a former history of the log, ordered by
     /// first offset.
-    pub(crate) fn segment_objects(&self) -> impl Iterator<Item = (&str, RemoteSegment, FileKind)> {
+    pub(crate) fn segment_objects(&self) -> impl Iterator<Item = ListedObject<'_>> {
         self.object_len_by_key.iter().filter_map(|(key, &bytes)| {
             let (segment, kind) = RemoteSegment::of_key(key)?;
             let is_preserved = Some(segment.generation)
                 <= self.max_generation_of_damaged_former_manifests
                 || self
                     .former_history_segments
-                    .binary_search_by_key(
-                        &generation_attempt_and_offset(&segment),
-                        generation_attempt_and_offset,
-                    )
+                    .binary_search_by_key(&upload_id(&segment), upload_id)
                     .is_ok();
-            (!is_preserved).then_some((&**key, RemoteSegment { bytes, ..segment }, kind))
+            (!is_preserved).then_some(ListedObject {
+                key,
+                segment: RemoteSegment { bytes, ..segment },
+                kind,
+            })
         })
     }
 
     /// Returns the log objects from offset `end` on that an owner of `generation` or later has
     /// uploaded. Below `evicted_end`, any generation is accepted.
     pub(crate) fn log_objects_from(&self, end: u64, generation: u64) -> Vec<RemoteSegment> {
-        let logs = self.segment_objects().filter(|(_, log, kind)| {
+        let logs = self.segment_objects().filter(|ListedObject { segment: log, kind, .. }| {
             *kind == FileKind::Log
                 && (end..OFFSET_MAX).contains(&log.base)
                 && (log.generation >= generation || log.base < self.evicted_end)
                 && !self.is_abandoned_by_restore(log)
         });
-        let mut logs: Vec<RemoteSegment> = logs.map(|(_, log, _)| log).collect();
-        sort::by_key(&mut logs, |log| {
-            (log.base, !self.has_index(log), Reverse(generation_attempt_and_offset(log)))
-        });
+        let mut logs: Vec<RemoteSegment> = logs.map(|object| object.segment).collect();
+        sort::by_key(&mut logs, |log| (log.base, !self.has_index(log), Reverse(upload_id(log))));
         logs
     }
 
@@ -221,8 +233,7 @@ impl ObjectListing {
             let listed = manifest.segments[at];
             let other =
                 RemoteSegment { generation: log.generation, attempt: log.attempt, ..listed };
-            if (generation_attempt_and_offset(&other) > generation_attempt_and_offset(&listed)
-                || !self.has_complete_log_object(&listed))
+            if (upload_id(&other) > upload_id(&listed) || !self.has_complete_log_object(&listed))
                 && !self.is_intact(store, listed).await?
                 && self.is_intact(store, other).await?
             {
@@ -273,7 +284,7 @@ impl ObjectListing {
             summary
                 .feed(&store.get_range(&key, at..log.bytes.min(at + DOWNLOAD_CHUNK_BYTES)).await?);
         }
-        let (mut log, _) = upload::finish_manifest_entry_and_index(log, &mut summary);
+        let mut log = upload::finish_summary(log, &mut summary).segment;
         // The walk expects batches up to `OFFSET_MAX`, so even an intact log reports one loss,
         // which begins at its end.
         let is_damaged =
@@ -311,8 +322,15 @@ impl FetchedManifest {
     }
 }
 
-/// The generation, attempt and first offset that make up a segment's object keys. A later upload of
-/// the same segment compares higher.
-pub(crate) fn generation_attempt_and_offset(segment: &RemoteSegment) -> (u64, u64, u64) {
-    (segment.generation, segment.attempt, segment.base)
+/// The numbers that make up a segment's object keys. A later upload of the same segment compares
+/// higher.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct UploadId {
+    generation: u64,
+    attempt: u64,
+    base_offset: u64,
+}
+
+pub(crate) fn upload_id(segment: &RemoteSegment) -> UploadId {
+    UploadId { generation: segment.generation, attempt: segment.attempt, base_offset: segment.base }
 }

@@ -136,6 +136,14 @@ impl Ownership {
     }
 }
 
+/// The state of a partition's manifest in the bucket.
+struct StoredManifestState {
+    /// `None` if the manifest is missing or invalid.
+    generation: Option<u64>,
+    /// `None` if the object is missing.
+    version: Option<Version>,
+}
+
 /// The handle through which one run of the owning engine manages its bucket.
 #[derive(Debug)]
 pub struct Bucket {
@@ -290,26 +298,25 @@ impl Bucket {
     ) -> Result<Option<u64>, TierError> {
         let mut newest = None;
         for partitions in partitions.chunks(CONCURRENT_READS) {
-            for read in join_all(
-                partitions.iter().map(|p| self.manifest_generation_and_version(p.incarnation)),
-            )
-            .await
+            for read in
+                join_all(partitions.iter().map(|p| self.read_manifest_state(p.incarnation))).await
             {
-                newest = newest.max(read?.0);
+                newest = newest.max(read?.generation);
             }
         }
         Ok(newest)
     }
 
-    /// Returns the generation of a partition's manifest if it is valid, and the object's version if
-    /// it exists.
-    async fn manifest_generation_and_version(
+    async fn read_manifest_state(
         &self,
         incarnation: u64,
-    ) -> Result<(Option<u64>, Option<Version>), TierError> {
+    ) -> Result<StoredManifestState, TierError> {
         let (bytes, version) = found(self.store.get(&manifest_key(incarnation)).await)?.unzip();
         let manifest = bytes.and_then(|bytes| RemoteManifest::decode(&bytes, incarnation).ok());
-        Ok((manifest.map(|manifest| manifest.generation), version))
+        Ok(StoredManifestState {
+            generation: manifest.map(|manifest| manifest.generation),
+            version,
+        })
     }
 
     /// True if this directory is known to have stored a later catalog.
@@ -464,8 +471,9 @@ impl Bucket {
         &self,
         incarnation: u64,
     ) -> Result<Result<Version, StoreError>, TierError> {
-        let ((writer, version), generation) =
-            (self.manifest_generation_and_version(incarnation).await?, self.last_held_generation);
+        let StoredManifestState { generation: writer, version } =
+            self.read_manifest_state(incarnation).await?;
+        let generation = self.last_held_generation;
         if writer > Some(generation) {
             return Err(self.ownership.mark_self_fenced());
         }

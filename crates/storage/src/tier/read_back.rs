@@ -13,6 +13,7 @@ use corelog_io::task::boxed;
 use corelog_io::{Platform, Spawn};
 
 use super::fetch::SegmentObject;
+use super::upload::SummarizedSegment;
 use super::{Tier, TierError, has_elapsed, upload};
 use crate::segment::audit::{SegmentAudit, Throttle};
 
@@ -113,8 +114,8 @@ impl<P: Platform> Tier<P> {
         }
         let mut summary = Summary::new(object.new_batch_walk(Vec::new()));
         boxed(self.download_log_object(object, pace, &mut |bytes| summary.feed(bytes))).await?;
-        let (rebuilt, index) =
-            upload::finish_manifest_entry_and_index(object.segment, &mut summary);
+        let SummarizedSegment { segment: rebuilt, index } =
+            upload::finish_summary(object.segment, &mut summary);
         let is_original = rebuilt.index_checksum == object.segment.index_checksum;
         if is_original {
             let key = object.segment.key(object.incarnation, FileKind::Index);

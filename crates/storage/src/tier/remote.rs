@@ -7,6 +7,30 @@ use std::ops::Range;
 use corelog_format::tier::{RemoteManifest, RemoteSegment};
 use corelog_io::sort::VecMap;
 
+/// The role in which a partition has compared its manifest with the bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReconciledAs {
+    /// Only this partition can change the bucket's copy.
+    Owner,
+    NonOwner,
+}
+
+/// Why offsets seem to be lost from the bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LossEvidence {
+    MissingOrDamaged,
+    /// The bucket has a different object for the segment.
+    OtherObject,
+}
+
+/// Whether a poll may report offsets as lost from the bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LossStatus {
+    Confirmed,
+    /// Another copy may exist, so the poll must wait.
+    Unconfirmed,
+}
+
 /// The part of a partition's log that is stored in the bucket.
 pub(crate) struct RemoteLog {
     /// The published segments that retention has kept. Its `start` is the log's start offset.
@@ -73,33 +97,32 @@ impl RemoteLog {
         self.manifest_freshness.get() == ManifestFreshness::UpToDate
     }
 
-    /// Records that `manifest` was compared with the bucket. If `is_owner` is set, only this
-    /// partition can change the bucket's copy.
-    pub(crate) fn mark_reconciled(&self, is_owner: bool) {
-        self.manifest_freshness.set(if is_owner {
-            ManifestFreshness::UpToDate
-        } else {
-            ManifestFreshness::ReconciledAsNonOwner
+    /// Records that `manifest` was compared with the bucket.
+    pub(crate) fn mark_reconciled(&self, role: ReconciledAs) {
+        self.manifest_freshness.set(match role {
+            ReconciledAs::Owner => ManifestFreshness::UpToDate,
+            ReconciledAs::NonOwner => ManifestFreshness::ReconciledAsNonOwner,
         });
     }
 
-    /// Whether a poll may report offsets of `segment` as lost from the bucket. If not, another copy
-    /// may exist, and the poll must wait. If `manifest` may be outdated, this also requests that it
-    /// be compared with the bucket. `is_contradicted` means that the bucket lists a different
-    /// object for the segment.
-    pub(crate) fn confirm_loss_or_request_manifest(
-        &self,
-        segment: u64,
-        is_contradicted: bool,
-    ) -> bool {
+    /// Decides whether offsets of `segment` are lost from the bucket. If `manifest` may be
+    /// outdated, this also requests that it be compared with the bucket.
+    pub(crate) fn confirm_loss(&self, segment: u64, evidence: LossEvidence) -> LossStatus {
         match self.manifest_freshness.get() {
-            ManifestFreshness::UpToDate => self.local_files_of_evicted_range(segment).is_empty(),
-            ManifestFreshness::ReconciledAsNonOwner if !is_contradicted => true,
+            ManifestFreshness::UpToDate
+                if self.local_files_of_evicted_range(segment).is_empty() =>
+            {
+                LossStatus::Confirmed
+            }
+            ManifestFreshness::UpToDate => LossStatus::Unconfirmed,
+            ManifestFreshness::ReconciledAsNonOwner if evidence != LossEvidence::OtherObject => {
+                LossStatus::Confirmed
+            }
             ManifestFreshness::UnreconciledLocalCopy
             | ManifestFreshness::Reconciling
             | ManifestFreshness::ReconciledAsNonOwner => {
                 self.manifest_freshness.set(ManifestFreshness::Reconciling);
-                false
+                LossStatus::Unconfirmed
             }
         }
     }

@@ -41,11 +41,17 @@ impl TierJob {
     ];
 }
 
+/// Whether a partition may have further tiering work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Liveness {
+    Open,
+    Closed,
+}
+
 /// An open partition that has background tiering work.
 pub(crate) trait TieredPartition {
-    /// Queues the jobs that are due, and adds to the gauges in `stats`. Returns false once the
-    /// partition is closed.
-    fn queue_due_jobs_and_check_open(self: Rc<Self>, stats: &mut TierStats) -> bool;
+    /// Queues the jobs that are due, and adds to the gauges in `stats`.
+    fn queue_due_jobs(self: Rc<Self>, stats: &mut TierStats) -> Liveness;
 
     /// Does one bounded round of `job`.
     fn run_job(self: Rc<Self>, job: TierJob) -> Pin<Box<dyn Future<Output = ()>>>;
@@ -129,11 +135,9 @@ impl<P: Platform> Tier<P> {
             (&self.job_scheduler.partitions, TierStats::default(), 0);
         for checked in 1_usize.. {
             let Some(partition) = partitions.borrow().get(at).map(Weak::upgrade) else { break };
-            match partition
-                .is_some_and(|partition| partition.queue_due_jobs_and_check_open(&mut sum))
-            {
-                true => at += 1,
-                false => drop(partitions.borrow_mut().swap_remove(at)),
+            match partition.map(|partition| partition.queue_due_jobs(&mut sum)) {
+                Some(Liveness::Open) => at += 1,
+                Some(Liveness::Closed) | None => drop(partitions.borrow_mut().swap_remove(at)),
             }
             if checked.is_multiple_of(PARTITIONS_PER_YIELD) {
                 self.platform.spawn().yield_now().await;

@@ -56,7 +56,7 @@ impl<P: Platform> Tier<P> {
         let (mut summary, len) = (local.new_segment_summary(), local.object.segment.bytes as usize);
         let permit = self.upload_memory_permits.acquire(len).await;
         let log = local.read_part(&mut summary, len).await?;
-        let (mut segment, index) = local.finish(&mut summary).await?;
+        let SummarizedSegment { mut segment, index } = local.finish(&mut summary).await?;
         segment.attempt = self.attempt_number_for(&segment, attempts);
         attempts.begin(segment);
         let (key, failure) = (|kind| segment.key(local.object.incarnation, kind), Rc::default());
@@ -94,7 +94,7 @@ impl<P: Platform> Tier<P> {
             part.await.ok_or(TierError::Closed)?;
         }
         failure.get().cloned().map_or(Ok(()), Err)?;
-        let (mut segment, index) = local.finish(&mut summary).await?;
+        let SummarizedSegment { mut segment, index } = local.finish(&mut summary).await?;
         segment.attempt = attempt;
         if previous.is_some_and(|previous| !has_same_bytes(&previous, &segment)) {
             attempts.forget(&segment);
@@ -136,7 +136,7 @@ impl<P: Platform> Tier<P> {
             summary.feed(bytes);
             self.platform.spawn().yield_now().await;
         }
-        let (mut segment, index) = finish_manifest_entry_and_index(object.segment, &mut summary);
+        let SummarizedSegment { mut segment, index } = finish_summary(object.segment, &mut summary);
         segment.last_timestamp = segment.last_timestamp.max(object.segment.last_timestamp);
         segment.attempt = self.attempt_number_for(&segment, attempts);
         attempts.begin(segment);
@@ -169,19 +169,26 @@ fn has_same_bytes(a: &RemoteSegment, b: &RemoteSegment) -> bool {
     (a.checksum, a.index_checksum) == (b.checksum, b.index_checksum)
 }
 
-/// Finishes `summary`. Returns `segment` updated with the summary's results, and the content of the
-/// index object.
-pub(super) fn finish_manifest_entry_and_index(
+/// What is derived from reading all of a segment's bytes.
+pub(super) struct SummarizedSegment {
+    /// The segment's entry in the manifest.
+    pub(super) segment: RemoteSegment,
+    /// The content of the index object.
+    pub(super) index: Bytes,
+}
+
+/// Finishes `summary`, and updates `segment` with its results.
+pub(super) fn finish_summary(
     mut segment: RemoteSegment,
     summary: &mut Summary,
-) -> (RemoteSegment, Bytes) {
+) -> SummarizedSegment {
     segment.checksum = summary.finish();
     let index = index::encode(&summary.index);
     segment.index_checksum = checksum::xxh3(&index);
     segment.last_timestamp = summary.last_timestamp;
     segment.is_damaged = summary.lost.is_some();
     segment.time_goes_back = summary.time_goes_back;
-    (segment, index.into())
+    SummarizedSegment { segment, index: index.into() }
 }
 
 impl<F: File> UploadSource<'_, F> {
@@ -198,9 +205,9 @@ impl<F: File> UploadSource<'_, F> {
 
     /// Returns the manifest entry and the index of the file, all of which `summary` has read. Fails
     /// if those bytes must not be published.
-    async fn finish(&self, summary: &mut Summary) -> Result<(RemoteSegment, Bytes), TierError> {
+    async fn finish(&self, summary: &mut Summary) -> Result<SummarizedSegment, TierError> {
         let planned = self.object.segment;
-        let (mut segment, index) = finish_manifest_entry_and_index(planned, summary);
+        let SummarizedSegment { mut segment, index } = finish_summary(planned, summary);
         // A batch of a newer format could not be served from the bucket, so the upload fails and
         // the local file stays.
         if let Some(lost) = summary.lost.as_ref().filter(|lost| lost.why.is_newer_format()) {
@@ -213,7 +220,7 @@ impl<F: File> UploadSource<'_, F> {
             // Damaged batches may have any timestamp up to the bound that the partition supplied.
             segment.last_timestamp = segment.last_timestamp.max(planned.last_timestamp);
         }
-        Ok((segment, index))
+        Ok(SummarizedSegment { segment, index })
     }
 
     /// Reads the next `len` bytes, and passes them to `summary` and `take`.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use corelog_format::tier::{RemoteManifest, RemoteSegment};
 
-use super::manifest_rebuild::generation_attempt_and_offset;
+use super::manifest_rebuild::upload_id;
 
 /// The last unpublished upload of each segment, by first offset.
 #[derive(Default)]
@@ -64,17 +64,16 @@ impl UploadAttempts {
     /// Retires the keys of `object`. Call it before deleting the object, because a late deletion
     /// would remove a retry's object too.
     pub(crate) fn forget(&self, object: &RemoteSegment) {
-        let key = generation_attempt_and_offset(object);
-        self.0.borrow_mut().retain(|_, it| generation_attempt_and_offset(&it.segment) != key);
+        let key = upload_id(object);
+        self.0.borrow_mut().retain(|_, it| upload_id(&it.segment) != key);
     }
 
     /// Forgets the uploads that `manifest` lists, has replaced with later ones, or has trimmed.
     pub(crate) fn forget_settled(&self, manifest: &RemoteManifest) {
         self.0.borrow_mut().retain(|_, Attempt { segment, .. }| {
-            let ours = generation_attempt_and_offset(segment);
+            let ours = upload_id(segment);
             let listed = manifest.from(segment.base).iter().take_while(|it| it.base < segment.end);
-            segment.end > manifest.start
-                && listed.map(generation_attempt_and_offset).all(|listed| listed < ours)
+            segment.end > manifest.start && listed.map(upload_id).all(|listed| listed < ours)
         });
     }
 }

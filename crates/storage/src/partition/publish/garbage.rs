@@ -19,7 +19,7 @@ use corelog_io::task::{boxed, join_all};
 
 use super::upload_round::UploadRound;
 use crate::tier::deletion_permit::{DeletionPermit, DeletionReason};
-use crate::tier::manifest_rebuild::{ObjectListing, generation_attempt_and_offset};
+use crate::tier::manifest_rebuild::{ListedObject, LossMarker, ObjectListing, upload_id};
 use crate::tier::{CONCURRENT_DELETES, TierError, has_elapsed};
 
 /// The maximum number of objects that one round deletes.
@@ -39,7 +39,7 @@ impl<P: Platform> UploadRound<'_, P> {
         missing.for_each(|segment| remote.request_verification(segment.base));
         let gaps = log.accepted_losses.offset_ranges();
         for gap in gaps.iter().filter(|gap| gap.end > manifest.start) {
-            if listing.loss_marker_keys_and_offsets().all(|(_, stored)| stored != *gap) {
+            if listing.loss_markers().all(|marker| marker.offsets != *gap) {
                 let key = format!("{incarnation}/{}", gap_file_name(gap));
                 tier.store.put(&key, Bytes::new()).await?;
             }
@@ -47,9 +47,9 @@ impl<P: Platform> UploadRound<'_, P> {
         let stored = self.state.bucket_manifest_state.as_ref();
         let is_inherited =
             stored.is_none_or(|stored| stored.segments_kept_until_ownership_confirmed.is_some());
-        for (key, gap) in listing
-            .loss_marker_keys_and_offsets()
-            .filter(|(_, gap)| gap.end > manifest.start && !is_inherited)
+        for LossMarker { key, offsets: gap } in listing
+            .loss_markers()
+            .filter(|marker| marker.offsets.end > manifest.start && !is_inherited)
         {
             // All of the bucket's records of accepted losses were copied into the local state when
             // the bucket was first read. If one is missing locally, the acceptance was withdrawn
@@ -58,18 +58,14 @@ impl<P: Platform> UploadRound<'_, P> {
                 tier.store.delete(key).await?;
             }
         }
-        let passed =
-            listing.loss_marker_keys_and_offsets().filter(|(_, gap)| gap.end <= manifest.start);
-        let mut garbage: Vec<String> = passed.map(|(key, _)| key.to_owned()).collect();
+        let passed = listing.loss_markers().filter(|marker| marker.offsets.end <= manifest.start);
+        let mut garbage: Vec<String> = passed.map(|marker| marker.key.to_owned()).collect();
         self.state.has_objects_not_in_manifest = false;
-        for (key, object, _) in
-            listing.segment_objects().filter(|(_, s, _)| s.generation <= generation)
+        for ListedObject { key, segment: object, .. } in
+            listing.segment_objects().filter(|it| it.segment.generation <= generation)
         {
             let is_garbage = match manifest.holding(object.base) {
-                Some(listed)
-                    if generation_attempt_and_offset(listed)
-                        == generation_attempt_and_offset(&object) =>
-                {
+                Some(listed) if upload_id(listed) == upload_id(&object) => {
                     continue;
                 }
                 Some(listed) => {

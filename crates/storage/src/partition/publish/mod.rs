@@ -30,7 +30,7 @@ use crate::notice::Notice;
 use crate::signal::run_with_deadline;
 use crate::tier::manifest_rebuild::fetch_manifest;
 use crate::tier::remote::RemoteLog;
-use crate::tier::schedule::{TierJob, TieredPartition};
+use crate::tier::schedule::{Liveness, TierJob, TieredPartition};
 use crate::tier::upload_attempts::UploadAttempts;
 use crate::tier::{BucketRole, Tier, TierError, TierStats, has_elapsed};
 
@@ -119,7 +119,7 @@ impl<P: Platform> Tiering<P> {
         self.tier.platform.spawn().spawn(async move {
             deadline.await;
             if let Some(tiering) = tiering.upgrade() {
-                tiering.queue_due_jobs_and_check_open(&mut TierStats::default());
+                tiering.queue_due_jobs(&mut TierStats::default());
             }
         });
     }
@@ -343,12 +343,12 @@ impl<P: Platform> Drop for Tiering<P> {
 }
 
 impl<P: Platform> TieredPartition for Tiering<P> {
-    fn queue_due_jobs_and_check_open(self: Rc<Self>, stats: &mut TierStats) -> bool {
+    fn queue_due_jobs(self: Rc<Self>, stats: &mut TierStats) -> Liveness {
         // Keep the partition alive until this returns. Updating its conditions below may admit a
         // delayed append, whose acknowledgement callback may drop the last handle to the partition.
         let (log, state, _host) = (&self.log, self.state(), self.log.partition());
         if log.status.has_condition(Condition::Closed) {
-            return false;
+            return Liveness::Closed;
         }
         {
             let (manifest, segments) = (self.remote.manifest.borrow(), log.segments.borrow());
@@ -372,7 +372,7 @@ impl<P: Platform> TieredPartition for Tiering<P> {
         self.schedule_due_jobs();
         // Recompute the conditions, which also depend on the time and on the bucket's owner.
         self.update_state_and_conditions(|_| {});
-        true
+        Liveness::Open
     }
 
     fn run_job(self: Rc<Self>, job: TierJob) -> BoxedTask {

@@ -21,9 +21,8 @@ use crate::tier::TierError;
 use crate::tier::manifest_merge::{
     LocalLog, LocalSegment, merge_manifests_with_local_log, union_of_manifests,
 };
-use crate::tier::manifest_rebuild::{
-    FetchedManifest, fetch_manifest, generation_attempt_and_offset,
-};
+use crate::tier::manifest_rebuild::{FetchedManifest, fetch_manifest, upload_id};
+use crate::tier::remote::ReconciledAs;
 
 impl<P: Platform> UploadRound<'_, P> {
     /// Reads the manifest and adopts the segments that continue the log.
@@ -61,8 +60,12 @@ impl<P: Platform> UploadRound<'_, P> {
         if self.owner_generation.is_some() {
             self.tiering.record_bucket_end_offset(if merged.is_ok() { 0 } else { stored.end() });
         }
-        let merged =
-            merged.inspect_err(|_| remote.mark_reconciled(remote.is_manifest_current()))?;
+        let merged = merged.inspect_err(|_| {
+            remote.mark_reconciled(match remote.is_manifest_current() {
+                true => ReconciledAs::Owner,
+                false => ReconciledAs::NonOwner,
+            })
+        })?;
         if is_lost && (version.is_some() || !merged.is_empty()) {
             log.shared.notify_observer(&Notice::RemoteManifestReplaced);
         }
@@ -81,7 +84,10 @@ impl<P: Platform> UploadRound<'_, P> {
         if self.state.unpublished_uploads.first().is_some_and(|first| first.base != end) {
             self.state.unpublished_uploads.clear();
         }
-        remote.mark_reconciled(self.owner_generation.is_some());
+        remote.mark_reconciled(match self.owner_generation {
+            Some(_) => ReconciledAs::Owner,
+            None => ReconciledAs::NonOwner,
+        });
         self.set_published(merged, stored.last_timestamp);
         // A trim in the bucket applies to this log only if this node owns the bucket.
         if self.owner_generation.is_some() && log.raise_visible_start(stored.visible_start) {
@@ -140,9 +146,7 @@ impl<P: Platform> UploadRound<'_, P> {
             // upload of the same bytes.
             merged.retain(|s| s.base >= known.end() && s.end <= first);
             let current = known.segments.iter().map(|ours| {
-                let later = stored.holding(ours.base).filter(|s| {
-                    generation_attempt_and_offset(s) > generation_attempt_and_offset(ours)
-                });
+                let later = stored.holding(ours.base).filter(|s| upload_id(s) > upload_id(ours));
                 *later.filter(|s| (s.end, s.checksum) == (ours.end, ours.checksum)).unwrap_or(ours)
             });
             merged.splice(..0, current);

@@ -13,7 +13,7 @@ use crate::tier::TierError;
 use crate::tier::manifest_merge::{
     LocalLog, LocalSegment, merge_manifests_with_local_log, union_of_manifests,
 };
-use crate::tier::manifest_rebuild::{ObjectListing, generation_attempt_and_offset};
+use crate::tier::manifest_rebuild::{ObjectListing, upload_id};
 
 impl<P: Platform> UploadRound<'_, P> {
     /// Adds to the manifest `stored` those objects that it does not list, but that hold batches
@@ -27,9 +27,8 @@ impl<P: Platform> UploadRound<'_, P> {
         // This node may have fallen back to an earlier upload of a segment and then failed to write
         // the manifest. The bucket then still lists the later, missing upload.
         let is_later = |theirs: &RemoteSegment| {
-            log.published_segment_containing(theirs.base).is_some_and(|ours| {
-                generation_attempt_and_offset(&ours) < generation_attempt_and_offset(theirs)
-            })
+            log.published_segment_containing(theirs.base)
+                .is_some_and(|ours| upload_id(&ours) < upload_id(theirs))
         };
         let is_repeated = remote.is_manifest_current();
         if stored.is_ended || (is_repeated && !stored.segments.iter().any(is_later)) {
@@ -38,9 +37,9 @@ impl<P: Platform> UploadRound<'_, P> {
         let mut listing = boxed(ObjectListing::load(&*tier.store, stored.incarnation)).await?;
         listing.evicted_end = remote.local_start_offset.get();
         listing
-            .loss_marker_keys_and_offsets()
+            .loss_markers()
             .filter(|_| !is_repeated)
-            .for_each(|(_, gap)| log.accepted_losses.record(gap));
+            .for_each(|marker| log.accepted_losses.record(marker.offsets));
         let mut all = RemoteManifest {
             segments: union_of_manifests(stored, &remote.manifest.borrow()),
             ..stored.clone()
@@ -49,7 +48,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let listed = all.clone();
         listing.replace_damaged_log_objects(&*tier.store, &mut all).await?;
         for (missing, earlier) in listed.segments.iter().zip(&all.segments) {
-            if generation_attempt_and_offset(earlier) < generation_attempt_and_offset(missing) {
+            if upload_id(earlier) < upload_id(missing) {
                 self.fall_back_to_earlier_upload(stored, missing, *earlier);
             }
         }

@@ -28,7 +28,7 @@ use crate::repair_source::SourceError;
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::{SegmentAudit, offsets_of};
 use crate::tier::manifest_rebuild::fetch_manifest;
-use crate::tier::remote::{DamageState, RemoteLog};
+use crate::tier::remote::{DamageState, LossEvidence, LossStatus, RemoteLog};
 use crate::tier::{Tier, TierError};
 
 /// A search stops after the segment in which it reaches this many losses.
@@ -310,7 +310,8 @@ impl<P: Platform> Repairer<P> {
             return Ok(());
         }
         let mut waited = Duration::ZERO;
-        while !remote.confirm_loss_or_request_manifest(listed.map_or(at, |it| it.base), false) {
+        let base = listed.map_or(at, |it| it.base);
+        while remote.confirm_loss(base, LossEvidence::MissingOrDamaged) == LossStatus::Unconfirmed {
             if waited >= MANIFEST_TIMEOUT || !self.log.is_maintenance_allowed() {
                 return Err(TierError::unavailable("the bucket's manifest has not been read"));
             }
