@@ -256,8 +256,8 @@ impl OffsetsFileState {
             let mut buf = dir.shared.alloc_with_retry(slot_len, &path).await?;
             stored.encode(&mut buf.as_mut()[..slot_len]);
             let at = if slot == Slot::A { 0 } else { slot_len as u64 };
-            let kind = (IoClass::Metadata, IoKind::SyncedWrite);
-            dir.shared.write_at(kind, file, buf.freeze(slot_len), at).await
+            let (class, kind) = (IoClass::Metadata, IoKind::SyncedWrite);
+            dir.shared.write_at(class, kind, file, buf.freeze(slot_len), at).await
         };
         // If the file was removed, fall through and create it again.
         if need <= self.slot_len

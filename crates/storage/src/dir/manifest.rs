@@ -343,8 +343,8 @@ impl<P: Platform> PartitionDir<P> {
         let mut buf = shared.alloc_with_retry(SLOT_LEN, &path).await?;
         let manifest = PartitionManifest::new(TieredManifest { local, log_start }, visible_start);
         buf.as_mut().copy_from_slice(&manifest.encode());
-        let kind = (IoClass::Metadata, IoKind::write(how.dsync));
-        shared.write_at(kind, &file, buf.freeze(SLOT_LEN), slot.position()).await?;
+        let (class, kind) = (IoClass::Metadata, IoKind::write(how.dsync));
+        shared.write_at(class, kind, &file, buf.freeze(SLOT_LEN), slot.position()).await?;
         file.close().await
     }
 }

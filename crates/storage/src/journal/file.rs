@@ -102,7 +102,7 @@ impl<P: Platform> JournalFile<P> {
         fill: impl Fn(usize, &mut [u8]),
     ) -> Result<(), IoError> {
         let file = if needs_dsync { &self.dsync_handle } else { &self.handle };
-        let kind = (IoClass::Journal, IoKind::write(needs_dsync));
+        let kind = IoKind::write(needs_dsync);
         let (mut done, len) = (0, (range.end - range.start) as usize);
         while done < len {
             // Retry on a timeout: like an append, a journal write waits indefinitely for a buffer.
@@ -111,7 +111,8 @@ impl<P: Platform> JournalFile<P> {
             };
             let piece = (len - done).min(buf.as_ref().len());
             fill(done, &mut buf.as_mut()[..piece]);
-            self.shared.write_at(kind, file, buf.freeze(piece), range.start + done as u64).await?;
+            let at = range.start + done as u64;
+            self.shared.write_at(IoClass::Journal, kind, file, buf.freeze(piece), at).await?;
             done += piece;
         }
         Ok(())

@@ -14,6 +14,7 @@ use super::plan::ReadDemand;
 use super::segment_source::{ReadPosition, SegmentSource};
 use crate::resources::BytesOf;
 use crate::resources::read_window::ReadWindow;
+use crate::resources::scheduler::Urgency;
 use crate::resources::window_cache::WindowUsageState;
 use crate::segment::scanner::{ReadFault, scan_expectation_for_offset, truncation_error};
 
@@ -218,7 +219,7 @@ impl<P: Platform> Cursor<P> {
         }
         // Release the old window before waiting for the next one. Otherwise the poll would wait
         // while holding a buffer that `BuffersHeldByPoll` does not count.
-        let is_urgent = self.window.is_some();
+        let urgency = if self.window.is_some() { Urgency::Urgent } else { Urgency::Normal };
         if let Some(left) = self.window.take() {
             self.source.view.partition_resources.touch_window(
                 self.source.segment_base_offset,
@@ -227,7 +228,7 @@ impl<P: Platform> Cursor<P> {
             );
         }
         let window =
-            self.source.load_window(self.next_batch_at.position, need, demand, is_urgent).await?;
+            self.source.load_window(self.next_batch_at.position, need, demand, urgency).await?;
         self.window = Some(Rc::clone(&window));
         Ok(window)
     }

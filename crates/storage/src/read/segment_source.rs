@@ -11,7 +11,7 @@ use super::reader_hints::ReaderHint;
 use crate::dir::read_range_double_checked;
 use crate::error::PollError;
 use crate::resources::read_window::{ReadWindow, WindowBounds};
-use crate::resources::scheduler::IoClass;
+use crate::resources::scheduler::{IoClass, Urgency};
 use crate::resources::window_cache::WindowUsageState;
 use crate::resources::{BytesOf, FileOf};
 use crate::segment::index::{self, SparseIndex};
@@ -171,8 +171,7 @@ impl<P: Platform> SegmentSource<P> {
     }
 
     /// Returns a loaded window that holds `at_least` bytes of the batch at `position`, and starts
-    /// the read-ahead after it. `is_urgent` is set if the poll already holds buffers. Cancel-safe:
-    /// the reads continue.
+    /// the read-ahead after it. Cancel-safe: the reads continue.
     ///
     /// # Errors
     /// Fails only if a read that this call started fails. A failed read-ahead is repeated.
@@ -181,7 +180,7 @@ impl<P: Platform> SegmentSource<P> {
         position: u64,
         at_least: u64,
         demand: &ReadDemand,
-        is_urgent: bool,
+        urgency: Urgency,
     ) -> Result<Rc<ReadWindow<BytesOf<P>>>, IoError> {
         let mut is_minimal = false;
         loop {
@@ -205,7 +204,7 @@ impl<P: Platform> SegmentSource<P> {
                 });
             let is_ours = found.is_none();
             let window = found.unwrap_or_else(|| {
-                self.start_read(position, at_least, is_minimal, demand, is_urgent)
+                self.start_read(position, at_least, is_minimal, demand, urgency)
             });
             self.read_ahead(&window, position, demand);
             window.wait_until_read_finished().await;
@@ -279,7 +278,7 @@ impl<P: Platform> SegmentSource<P> {
         at_least: u64,
         is_minimal: bool,
         demand: &ReadDemand,
-        is_urgent: bool,
+        urgency: Urgency,
     ) -> Rc<ReadWindow<BytesOf<P>>> {
         let window_limits = self.window_limits(demand);
         let bounds = match is_minimal {
@@ -315,7 +314,7 @@ impl<P: Platform> SegmentSource<P> {
             &window,
             &self.file,
             stage,
-            is_urgent,
+            urgency,
         );
         window
     }
@@ -353,7 +352,7 @@ impl<P: Platform> SegmentSource<P> {
                 &window,
                 &self.file,
                 WindowUsageState::ReadAhead,
-                false,
+                Urgency::Normal,
             ) {
                 return;
             }

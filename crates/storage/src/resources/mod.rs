@@ -25,7 +25,7 @@ use corelog_io::{BLOCK, Clock, Disk, File, IoError, IoOp, Open, Platform, Spawn,
 
 use self::open_files::WriteHandleLimiter;
 use self::read_window::ReadWindow;
-use self::scheduler::{Devices, InFlightIoGuard, IoClass, IoKind, Scheduler};
+use self::scheduler::{Devices, InFlightIoGuard, IoClass, IoKind, IoRequest, Scheduler, Urgency};
 use self::tail_cache::TailCache;
 use self::window_cache::WindowUsageState;
 use crate::config::{LogConfig, Place, SharedLimits};
@@ -570,7 +570,7 @@ impl<P: Platform> PartitionResources<P> {
         window: &Rc<ReadWindow<BytesOf<P>>>,
         file: &Rc<FileOf<P>>,
         state: WindowUsageState,
-        is_urgent: bool,
+        urgency: Urgency,
     ) -> bool {
         let has_space = || self.shared.inner.cache.borrow().can_read_ahead(window);
         if state == WindowUsageState::ReadAhead
@@ -593,8 +593,8 @@ impl<P: Platform> PartitionResources<P> {
         let counters = self.counters.clone();
         let class =
             if state == WindowUsageState::ReadAhead { IoClass::ReadAhead } else { IoClass::Poll };
-        let admitted =
-            self.shared.request_io_admission((class, IoKind::Read), window.len(), is_urgent);
+        let request = IoRequest { class, kind: IoKind::Read, bytes: window.len() };
+        let admitted = self.shared.request_io_admission(request, urgency);
         self.shared.platform().spawn().spawn(async move {
             let admitted = admitted.await;
             let len = window

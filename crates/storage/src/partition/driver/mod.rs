@@ -425,7 +425,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             let Some(mut buf) = self.shared.alloc(len) else { break };
             buf.as_mut().fill(0);
             self.shared
-                .write_at((IoClass::Awaited, IoKind::SyncedWrite), file, buf.freeze(len), at)
+                .write_at(IoClass::Awaited, IoKind::SyncedWrite, file, buf.freeze(len), at)
                 .await?;
             self.view.counters.add(|c| &c.bytes_zeroed, len as u64);
             at += len as u64;

@@ -20,7 +20,7 @@ use std::task::Waker;
 use corelog_io::counted::Mutex;
 
 use super::allowance::{Demand, ShardGauges, fair_level};
-use super::estimate::{CompletionSample, DeviceEstimate, DeviceEstimator};
+use super::estimate::{CompletionSample, DeviceEstimate, DeviceEstimator, RoundProgress};
 use super::flushes::DeviceFlushes;
 
 /// The minimum and maximum period of the check for hung requests. Within these bounds, the period
@@ -152,6 +152,15 @@ impl ShardUsage {
     }
 }
 
+/// The result of a check for hung requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HangCheck {
+    NoProbe,
+    /// No request has completed since the previous check. The caller should start one more, to
+    /// probe whether the device still responds.
+    ProbeDue,
+}
+
 #[derive(Default)]
 pub(super) struct SharedDeviceState {
     pub(super) hang_check_epoch: u64,
@@ -247,7 +256,7 @@ impl SharedDeviceState {
             self.begin_hang_check_epoch();
         }
         self.recent_max_latency_us = self.recent_max_latency_us.max(sample.max_latency_us);
-        let is_round_done = self.add_sample_and_check_round_done(shard, &sample, others == 0)
+        let is_round_done = self.add_sample(shard, &sample, others == 0) == RoundProgress::Complete
             && self.is_round_long_enough_for(report, now_us);
         if is_round_done {
             let active = self.shards.iter().filter(|shard| shard.is_active(now_us));
@@ -327,14 +336,14 @@ impl SharedDeviceState {
         sample
     }
 
-    fn add_sample_and_check_round_done(
+    fn add_sample(
         &mut self,
         shard: usize,
         sample: &CompletionSample,
         is_alone_by_reports: bool,
-    ) -> bool {
+    ) -> RoundProgress {
         let has_allowances = self.has_allowances();
-        self.estimator.add_sample_and_check_round_done(sample, || match has_allowances {
+        self.estimator.add_sample(sample, || match has_allowances {
             true => (self.shards.iter().enumerate())
                 .all(|(at, other)| at == shard || other.gauges.in_flight_cost.load(Relaxed) == 0),
             false => is_alone_by_reports,
@@ -495,12 +504,10 @@ impl SharedDeviceState {
         woken.extend(self.shards[shard].replace_waker(None));
     }
 
-    /// Checks for hung requests if a check is due. Returns true if no request has completed since
-    /// the previous check. The caller should then start one more request, to probe whether the
-    /// device still responds.
-    pub(super) fn detect_hangs_and_check_probe_due(&mut self, now_us: u64) -> bool {
+    /// Checks for hung requests if a check is due.
+    pub(super) fn detect_hangs(&mut self, now_us: u64) -> HangCheck {
         if self.has_allowances() || now_us < self.next_hang_check_at_us {
-            return false;
+            return HangCheck::NoProbe;
         }
         if self.have_only_current_epoch_requests_completed()
             || self.shards.iter().all(|shard| shard.current_and_previous_epoch_cost[1] == 0)
@@ -515,7 +522,7 @@ impl SharedDeviceState {
             + self
                 .hang_check_period_us
                 .clamp(HANG_CHECK_PERIOD_BOUNDS_US[0], HANG_CHECK_PERIOD_BOUNDS_US[1]);
-        self.is_probing_for_hang
+        if self.is_probing_for_hang { HangCheck::ProbeDue } else { HangCheck::NoProbe }
     }
 
     /// True if requests have completed since the last hang check, and all of them started in the

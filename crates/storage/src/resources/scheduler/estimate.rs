@@ -36,6 +36,13 @@ pub(crate) struct DeviceCapacity {
     pub(crate) write_latency_us: u64,
 }
 
+/// Whether the current measurement round has enough samples to end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RoundProgress {
+    Incomplete,
+    Complete,
+}
+
 /// The current estimate of a device's performance. Each shard works with a recent copy.
 #[derive(Clone, Copy)]
 pub(super) struct DeviceEstimate {
@@ -223,12 +230,12 @@ pub(super) struct DeviceEstimator {
 
 impl DeviceEstimator {
     /// Adds a shard's sample to the current round. `is_alone` tells whether no other shard has
-    /// requests in flight. Returns true if the round is complete.
-    pub(super) fn add_sample_and_check_round_done(
+    /// requests in flight.
+    pub(super) fn add_sample(
         &mut self,
         sample: &CompletionSample,
         is_alone: impl Fn() -> bool,
-    ) -> bool {
+    ) -> RoundProgress {
         for (idle_us, uncontended_us) in self
             .estimate
             .idle_request_and_synced_write_latency_us
@@ -241,9 +248,10 @@ impl DeviceEstimator {
         self.current_round.add(sample);
         // End a round only on a completion. Otherwise its busy time would include work on
         // unfinished requests, which understates the device's throughput.
-        sample.requests > 0
+        let is_complete = sample.requests > 0
             && self.current_round.device_busy_us >= MEASUREMENT_ROUND_BUSY_US_MIN
-            && self.current_round.requests >= MEASUREMENT_ROUND_REQUESTS_MIN
+            && self.current_round.requests >= MEASUREMENT_ROUND_REQUESTS_MIN;
+        if is_complete { RoundProgress::Complete } else { RoundProgress::Incomplete }
     }
 
     /// Begins a round, and returns the sums of the previous one.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use corelog_io::{File, IoError, Platform};
 
-use super::{IoClass, IoKind};
+use super::{IoClass, IoKind, IoRequest};
 use crate::resources::{BytesOf, FileOf, Shared};
 
 pub(crate) struct ScheduledFile<P: Platform> {
@@ -18,13 +18,14 @@ impl<P: Platform> Shared<P> {
     /// Calls [`File::write_at`] once the scheduler admits the write.
     pub(crate) async fn write_at<F: File>(
         &self,
-        class_and_kind: (IoClass, IoKind),
+        class: IoClass,
+        kind: IoKind,
         file: &F,
         bytes: F::Bytes,
         at: u64,
     ) -> Result<(), IoError> {
-        self.run_scheduled_io(class_and_kind, bytes.as_ref().len(), || file.write_at(bytes, at))
-            .await
+        let request = IoRequest { class, kind, bytes: bytes.as_ref().len() };
+        self.run_scheduled_io(request, || file.write_at(bytes, at)).await
     }
 
     /// Wraps `file` so that its reads and writes are scheduled in `class`. The file must not be
@@ -42,13 +43,12 @@ impl<P: Platform> File for ScheduledFile<P> {
     type Bytes = BytesOf<P>;
 
     async fn read_at(&self, at: u64, len: usize) -> Result<Self::Bytes, IoError> {
-        self.shared
-            .run_scheduled_io((self.class, IoKind::Read), len, || self.file.read_at(at, len))
-            .await
+        let request = IoRequest { class: self.class, kind: IoKind::Read, bytes: len };
+        self.shared.run_scheduled_io(request, || self.file.read_at(at, len)).await
     }
 
     async fn write_at(&self, bytes: Self::Bytes, at: u64) -> Result<(), IoError> {
-        self.shared.write_at((self.class, IoKind::Write), &*self.file, bytes, at).await
+        self.shared.write_at(self.class, IoKind::Write, &*self.file, bytes, at).await
     }
 
     async fn sync(&self) -> Result<(), IoError> {

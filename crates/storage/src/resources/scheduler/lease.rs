@@ -12,8 +12,9 @@ use std::task::Waker;
 use super::allowance::{DemandMeter, ShardGauges};
 use super::class::IoClass;
 use super::device::{
-    BudgetRequest, CompletionReport, Device, HANG_CHECK_PERIOD_BOUNDS_US, REQUESTS_PER_REPORT,
-    SHARD_ACTIVITY_TIMEOUT_US, SLOW_REQUEST_REPORT_INTERVAL_US, ShardReport, lock_ignoring_poison,
+    BudgetRequest, CompletionReport, Device, HANG_CHECK_PERIOD_BOUNDS_US, HangCheck,
+    REQUESTS_PER_REPORT, SHARD_ACTIVITY_TIMEOUT_US, SLOW_REQUEST_REPORT_INTERVAL_US, ShardReport,
+    lock_ignoring_poison,
 };
 use super::estimate::{DeviceCapacity, DeviceEstimate};
 use super::flushes::DeviceFlushes;
@@ -226,8 +227,8 @@ impl BudgetLease {
         }
     }
 
-    /// See [`SharedDeviceState::detect_hangs_and_check_probe_due`].
-    pub(super) fn detect_hangs_and_check_probe_due(&mut self, now_us: u64) -> bool {
+    /// See [`SharedDeviceState::detect_hangs`].
+    pub(super) fn detect_hangs(&mut self, now_us: u64) -> HangCheck {
         self.gauges.counts_as_active_until_us.store(now_us + SHARD_ACTIVITY_TIMEOUT_US, Relaxed);
         let holds_allowance = self.has_allowance && self.allowance() > 0;
         let is_due = match holds_allowance {
@@ -238,17 +239,17 @@ impl BudgetLease {
             }
         };
         if !is_due {
-            return false;
+            return HangCheck::NoProbe;
         }
         let mut device = lock_ignoring_poison(&self.device.state);
         if holds_allowance {
             device.revoke_allowances(now_us);
         }
-        let is_probing = device.detect_hangs_and_check_probe_due(now_us);
+        let check = device.detect_hangs(now_us);
         self.device.next_hang_check_at_us.store(device.next_hang_check_at_us, Relaxed);
         drop(device);
         self.report_usage_and_renew_budget(self.pending_budget_request, now_us);
-        is_probing
+        check
     }
 
     /// True if a request has been in flight since the previous check, or nothing has completed for

@@ -45,7 +45,7 @@ pub(crate) use self::file::{ScheduledFile, close_if_last_reference};
 pub use class::{IoClass, IoQueueStats};
 pub use device::Devices;
 pub(crate) use estimate::DeviceCapacity;
-pub(crate) use request::{IoKind, IoRequest};
+pub(crate) use request::{IoKind, IoRequest, Urgency};
 pub(crate) use unsynced::{InFlightSyncGuard, SyncableLog, UnsyncedAgeTracker};
 pub(crate) use writer::{ScheduledWriter, WriterState};
 
@@ -214,20 +214,18 @@ impl<P: Platform> Shared<P> {
                 .min(queue.in_flight_read_bytes_limit(self.monotonic_us()))
     }
 
-    /// Queues a request immediately, without waiting for the future to be polled. An urgent
-    /// request, whose poll already holds buffers, goes to the front of its class.
+    /// Queues a request immediately, without waiting for the future to be polled.
     pub(super) fn request_io_admission(
         &self,
-        (class, kind): (IoClass, IoKind),
-        bytes: usize,
-        is_urgent: bool,
+        request: IoRequest,
+        urgency: Urgency,
     ) -> impl Future<Output = Option<InFlightIoGuard<P>>> + use<P> {
-        let (request, now_us) = (IoRequest { class, kind, bytes }, self.monotonic_us());
+        let now_us = self.monotonic_us();
         let admitted = if self.scheduler.queue.borrow_mut().try_admit(request, now_us) {
             Ok(self.start_request(request, request.queue_lane(), now_us))
         } else {
             let (promise, ticket) = Promise::new();
-            self.enqueue(request, is_urgent, Waiter::Task(promise));
+            self.enqueue(request, urgency, Waiter::Task(promise));
             Err(ticket)
         };
         async move {
@@ -238,14 +236,13 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// Waits until the scheduler admits a request of `bytes`, and then runs `io`.
+    /// Waits until the scheduler admits `request`, and then runs `io`.
     pub(crate) async fn run_scheduled_io<T>(
         &self,
-        class_and_kind: (IoClass, IoKind),
-        bytes: usize,
+        request: IoRequest,
         io: impl AsyncFnOnce() -> T,
     ) -> T {
-        let ticket = self.request_io_admission(class_and_kind, bytes, false).await;
+        let ticket = self.request_io_admission(request, Urgency::Normal).await;
         let result = io().await;
         ticket.into_iter().for_each(InFlightIoGuard::complete);
         result
@@ -272,9 +269,9 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    fn enqueue(&self, request: IoRequest, is_urgent: bool, waiter: Waiter<P>) {
+    fn enqueue(&self, request: IoRequest, urgency: Urgency, waiter: Waiter<P>) {
         let scheduler = &self.scheduler;
-        scheduler.queue.borrow_mut().push(request, is_urgent, waiter, self.monotonic_us());
+        scheduler.queue.borrow_mut().push(request, urgency, waiter, self.monotonic_us());
         if !scheduler.is_dispatch_task_running.replace(true) {
             self.platform().spawn().spawn(self.clone().run_dispatch_task());
         }

@@ -6,8 +6,9 @@
 use std::collections::VecDeque;
 
 use super::class::{CLASS_COUNT, IoClass, IoQueueStats};
+use super::device::HangCheck;
 use super::lease::{BudgetLease, StartedRequest};
-use super::request::{IoKind, IoRequest, QUEUE_LANE_COUNT};
+use super::request::{IoKind, IoRequest, QUEUE_LANE_COUNT, Urgency};
 
 /// The maximum number of bytes of reads in flight. Each such read holds a buffer.
 const IN_FLIGHT_READ_BYTES_MAX: usize = 8 << 20;
@@ -20,6 +21,13 @@ struct Lane<W> {
     requests_with_arrival_us: VecDeque<(IoRequest, u64, W)>,
     /// The virtual time at which the lane's next request starts.
     virtual_start_time: u64,
+}
+
+/// The request at the front of a lane. The lowest one is admitted first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct NextRequest {
+    virtual_finish_time: u64,
+    lane: usize,
 }
 
 pub(super) struct FairQueue<W> {
@@ -83,8 +91,8 @@ impl<W> FairQueue<W> {
         }
     }
 
-    /// The virtual finish time and the lane of the next request that is within the shard's limits.
-    fn next_virtual_finish_time_and_lane(&self, now_us: u64) -> Option<(u64, usize)> {
+    /// The next request that is within the shard's limits.
+    fn next_request(&self, now_us: u64) -> Option<NextRequest> {
         if self.is_empty() {
             return None;
         }
@@ -92,7 +100,11 @@ impl<W> FairQueue<W> {
             let (request, ..) = lane.requests_with_arrival_us.front()?;
             (self.extra_budget_for_hang_probe > 0
                 || self.is_below_in_flight_limit(request.kind, now_us))
-            .then(|| (lane.virtual_start_time + request.fair_queue_virtual_duration(), at))
+            .then(|| NextRequest {
+                virtual_finish_time: lane.virtual_start_time
+                    + request.fair_queue_virtual_duration(),
+                lane: at,
+            })
         });
         ready.min()
     }
@@ -108,14 +120,15 @@ impl<W> FairQueue<W> {
         }
         let virtual_finish = lane.virtual_start_time + request.fair_queue_virtual_duration();
         self.is_below_in_flight_limit(request.kind, now_us)
-            && self.next_virtual_finish_time_and_lane(now_us).is_none()
+            && self.next_request(now_us).is_none()
             && self.lease.try_acquire_budget(request, virtual_finish, now_us)
     }
 
-    pub(super) fn push(&mut self, request: IoRequest, is_urgent: bool, waiter: W, now_us: u64) {
+    pub(super) fn push(&mut self, request: IoRequest, urgency: Urgency, waiter: W, now_us: u64) {
         let waiting = &mut self.lanes[request.queue_lane()].requests_with_arrival_us;
         self.lease.record_request_queued(waiting.is_empty());
-        waiting.insert(if is_urgent { 0 } else { waiting.len() }, (request, now_us, waiter));
+        let at = if urgency == Urgency::Urgent { 0 } else { waiting.len() };
+        waiting.insert(at, (request, now_us, waiter));
         self.waiting_requests += 1;
         self.queued_poll_read_bytes += request.poll_read_bytes();
     }
@@ -127,7 +140,9 @@ impl<W> FairQueue<W> {
         now_us: u64,
         current_len: fn(&W) -> Option<usize>,
     ) -> Option<(IoRequest, W)> {
-        let Some((virtual_finish, lane)) = self.next_virtual_finish_time_and_lane(now_us) else {
+        let Some(NextRequest { virtual_finish_time: virtual_finish, lane }) =
+            self.next_request(now_us)
+        else {
             self.extra_budget_for_hang_probe = 0;
             self.lease.release_unused_budget(now_us);
             return None;
@@ -180,7 +195,7 @@ impl<W> FairQueue<W> {
 
     /// Checks for hung requests, if any requests are queued.
     pub(super) fn check_for_hung_requests(&mut self, now_us: u64) {
-        if !self.is_empty() && self.lease.detect_hangs_and_check_probe_due(now_us) {
+        if !self.is_empty() && self.lease.detect_hangs(now_us) == HangCheck::ProbeDue {
             self.extra_budget_for_hang_probe = super::SEQUENTIAL_REQUEST_BYTES_MIN;
         }
     }

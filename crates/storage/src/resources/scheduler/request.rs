@@ -23,6 +23,14 @@ impl IoKind {
     }
 }
 
+/// Where a request that must wait joins its lane.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    Normal,
+    /// At the front, because its poll already holds buffers.
+    Urgent,
+}
+
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct IoRequest {
     pub(crate) class: IoClass,

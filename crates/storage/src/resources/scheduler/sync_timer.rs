@@ -16,7 +16,7 @@ use corelog_io::{Clock, Platform, Spawn};
 use super::IoQueueStats;
 use super::class::CLASS_NAMES_AND_WEIGHTS;
 use super::sync_groups::GROUP_TIMEOUT_US;
-use super::unsynced::{SyncableLog, UnsyncedAgeTracker, UnsyncedLogs};
+use super::unsynced::{SyncableLog, TrackedAge, UnsyncedAgeTracker, UnsyncedLogs};
 use crate::resources::Shared;
 use crate::signal::wait_for_either;
 
@@ -79,9 +79,8 @@ impl<P: Platform> Shared<P> {
         log: &Rc<L>,
         unsynced: Range<u64>,
     ) {
-        if !log
-            .unsynced_age_tracker()
-            .record_ends_and_check_age_outdated(unsynced.start, unsynced.end)
+        if log.unsynced_age_tracker().record_ends(unsynced.start, unsynced.end)
+            == TrackedAge::Current
         {
             return;
         }

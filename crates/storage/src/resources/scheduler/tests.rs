@@ -22,15 +22,16 @@ const LATENCY_US: u64 = 100;
 /// The load of one shard: `depth` clients, each of which pauses between its requests.
 #[derive(Clone, Copy, Debug)]
 struct Load {
-    class_and_kind: (IoClass, IoKind),
+    class: IoClass,
+    kind: IoKind,
     bytes: usize,
     depth: usize,
     pause_us: u64,
 }
 
 const WRITE: Load =
-    Load { class_and_kind: (IoClass::Awaited, IoKind::Write), bytes: 4096, depth: 1, pause_us: 0 };
-const READ: Load = Load { class_and_kind: (IoClass::Poll, IoKind::Read), ..WRITE };
+    Load { class: IoClass::Awaited, kind: IoKind::Write, bytes: 4096, depth: 1, pause_us: 0 };
+const READ: Load = Load { class: IoClass::Poll, kind: IoKind::Read, ..WRITE };
 
 #[derive(Default)]
 struct Observed {
@@ -73,7 +74,9 @@ impl Machine {
                         busy_until_us.update(|until_us| until_us.max(now_us) + service_us);
                         sleep(busy_until_us.get() - now_us + LATENCY_US).await;
                     };
-                    shared.run_scheduled_io(load.class_and_kind, load.bytes, io).await;
+                    let request =
+                        IoRequest { class: load.class, kind: load.kind, bytes: load.bytes };
+                    shared.run_scheduled_io(request, io).await;
                     observed.requests.update(|requests| requests + 1);
                     observed.latency_us_max.update(|us| us.max(shared.monotonic_us() - began_us));
                     if load.pause_us > 0 {
@@ -142,7 +145,7 @@ fn allowances_keep_the_queue_short_and_share_a_saturated_device_by_weight() {
     let machine = Machine::new(16, MEDIUM);
     let load = |shard| match shard < 8 {
         true => Load { depth: 128 + 16 * shard, ..READ },
-        false => Load { class_and_kind: (IoClass::ReadAhead, IoKind::Read), depth: 128, ..READ },
+        false => Load { class: IoClass::ReadAhead, kind: IoKind::Read, depth: 128, ..READ },
     };
     let loads: Vec<_> = (0..16).map(|shard| machine.start(shard, load(shard))).collect();
     machine.run_ms(600);
@@ -193,9 +196,8 @@ fn hung_requests_that_fill_an_allowance_stop_counting() {
     for _ in 0..5 {
         let shared = machine.shards[0].clone();
         machine.sim.platform().spawn().spawn(async move {
-            shared
-                .run_scheduled_io(WRITE.class_and_kind, 1 << 20, std::future::pending::<()>)
-                .await;
+            let request = IoRequest { class: WRITE.class, kind: WRITE.kind, bytes: 1 << 20 };
+            shared.run_scheduled_io(request, std::future::pending::<()>).await;
         });
     }
     machine.run_ms(1_000);

@@ -111,6 +111,14 @@ struct UnsyncedLogTimestamps {
     sampled_log_end_and_time_us: (u64, u64),
 }
 
+/// Whether the recorded age of a log's unsynced batches still applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TrackedAge {
+    Current,
+    /// The caller must call [`UnsyncedAgeTracker::update_unsynced_since`].
+    Outdated,
+}
+
 /// One log's entry in [`UnsyncedLogs`].
 pub(crate) struct UnsyncedAgeTracker {
     logs: Rc<UnsyncedLogs>,
@@ -121,16 +129,18 @@ pub(crate) struct UnsyncedAgeTracker {
 }
 
 impl UnsyncedAgeTracker {
-    /// Records that the log ends at `end` and is durable up to `durable`. Returns true if the
-    /// caller must call [`UnsyncedAgeTracker::update_unsynced_since`].
+    /// Records that the log ends at `end` and is durable up to `durable`.
     #[inline]
-    pub(super) fn record_ends_and_check_age_outdated(&self, durable: u64, end: u64) -> bool {
+    pub(super) fn record_ends(&self, durable: u64, end: u64) -> TrackedAge {
         self.log_end.set(end);
         if durable >= end {
             self.clear();
-            return false;
+            return TrackedAge::Current;
         }
-        self.times.get().is_none_or(|times| durable >= times.sampled_log_end_and_time_us.0)
+        match self.times.get() {
+            Some(times) if durable < times.sampled_log_end_and_time_us.0 => TrackedAge::Current,
+            _ => TrackedAge::Outdated,
+        }
     }
 
     /// Updates the log's age after it received its first unsynced batch, or after its oldest

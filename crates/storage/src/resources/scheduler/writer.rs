@@ -13,7 +13,7 @@ use corelog_io::{Platform, Spawn};
 
 use super::estimate::IN_FLIGHT_BUDGET_INITIAL;
 use super::request::{QUEUE_LANE_COUNT, REQUEST_OVERHEAD_BYTES};
-use super::{InFlightIoGuard, IoClass, IoRequest, SEQUENTIAL_REQUEST_BYTES_MIN, Waiter};
+use super::{InFlightIoGuard, IoClass, IoRequest, SEQUENTIAL_REQUEST_BYTES_MIN, Urgency, Waiter};
 use crate::resources::Shared;
 
 /// The amount of data that may be buffered, in multiples of the I/O budget. The device takes about
@@ -61,6 +61,14 @@ pub(super) struct BufferedWriteTotals {
     append_credit_bytes: Cell<isize>,
 }
 
+/// The bytes that a writer has yet to write while it waits in the queue.
+#[derive(Default)]
+struct QueuedBytes {
+    unwritten: usize,
+    /// The part of them that is in [`IoClass::Buffered`].
+    buffered: usize,
+}
+
 /// One partition's state in the scheduler.
 pub(crate) struct WriterState {
     /// A bit set of the permissions that the partition waits for. There can be several, because its
@@ -76,11 +84,15 @@ pub(crate) struct WriterState {
 }
 
 impl WriterState {
-    fn set_queued_bytes(&self, unwritten: usize, is_buffered: bool) {
+    fn clear_queued_bytes(&self) {
+        self.set_queued_bytes(QueuedBytes::default());
+    }
+
+    fn set_queued_bytes(&self, queued: QueuedBytes) {
+        let QueuedBytes { unwritten, buffered: bytes } = queued;
         self.totals
             .unwritten_bytes_of_any_class
             .update(|all| all + unwritten - self.unwritten_bytes_of_any_class.replace(unwritten));
-        let bytes = if is_buffered { unwritten } else { 0 };
         let before = self.buffered_bytes.replace(bytes);
         self.totals.bytes.update(|all| all + bytes - before);
         self.totals
@@ -99,7 +111,7 @@ impl WriterState {
 
 impl Drop for WriterState {
     fn drop(&mut self) {
-        self.set_queued_bytes(0, false);
+        self.clear_queued_bytes();
     }
 }
 
@@ -112,7 +124,7 @@ pub(super) fn resume_with_permission(
     state.awaited_permission_bits.update(|bits| bits & !permission.bit());
     state.granted_permission.set(Some(permission));
     if permission != WriterPermission::Append {
-        state.set_queued_bytes(0, false);
+        state.clear_queued_bytes();
     }
     // This may run in the task of an unrelated request that has just completed, so a panic must not
     // propagate. The partition that panics poisons itself.
@@ -147,13 +159,14 @@ impl<P: Platform> Shared<P> {
         request: IoRequest,
         unwritten: usize,
     ) -> bool {
-        writer.state().set_queued_bytes(unwritten, request.class == IoClass::Buffered);
+        let buffered = if request.class == IoClass::Buffered { unwritten } else { 0 };
+        writer.state().set_queued_bytes(QueuedBytes { unwritten, buffered });
         writer.state().next_write_bytes.set(request.bytes);
         let is_new = writer
             .state()
             .mark_waiting_if_not_already(WriterPermission::WriteInQueueLane(request.queue_lane()));
         if is_new {
-            self.enqueue(request, false, Waiter::Writer(Rc::<W>::downgrade(writer)));
+            self.enqueue(request, Urgency::Normal, Waiter::Writer(Rc::<W>::downgrade(writer)));
         }
         is_new
     }
@@ -171,7 +184,7 @@ impl<P: Platform> Shared<P> {
         writer.granted_permission.update(|permission| {
             permission.filter(|permission| *permission == WriterPermission::Append)
         });
-        writer.set_queued_bytes(0, false);
+        writer.clear_queued_bytes();
         if request.class == IoClass::Buffered {
             writer
                 .totals
