@@ -294,7 +294,7 @@ impl OffsetsFileState {
             // Slot B gets its blocks now, so that later stores work on a full disk.
             let mut slots = vec![0; 2 * slot_len];
             stored.encode(&mut slots[..slot_len]);
-            boxed(write_padded(&dir.shared, (&file, &path), &slots, 0)).await?;
+            boxed(write_padded(&dir.shared, &file, &path, &slots, 0)).await?;
             file.sync().await?;
             file.close().await
         };

@@ -18,6 +18,23 @@ pub(crate) enum FileContent<'a, F> {
     RangeOfFile(&'a F, Range<u64>),
 }
 
+/// Whether a write is durable when it returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Durability {
+    Synced,
+    Unsynced,
+}
+
+impl Durability {
+    pub(crate) fn synced_if(is_synced: bool) -> Self {
+        if is_synced { Durability::Synced } else { Durability::Unsynced }
+    }
+
+    pub(crate) fn is_synced(self) -> bool {
+        self == Durability::Synced
+    }
+}
+
 impl<P: Platform> PartitionDir<P> {
     /// Creates or replaces the file `name` atomically. The next sync of its folder makes that durable.
     pub(crate) async fn write_atomically(
@@ -54,7 +71,7 @@ impl<P: Platform> PartitionDir<P> {
                         .await?
                     }
                 };
-                boxed(write_padded(&self.shared, (&file, &self.path(name)), piece, at)).await?;
+                boxed(write_padded(&self.shared, &file, &self.path(name), piece, at)).await?;
             }
             file.set_len(len).await?;
             file.sync().await?;
@@ -71,7 +88,8 @@ impl<P: Platform> PartitionDir<P> {
 /// Writes `bytes` at the block boundary `at`, padded with zeros, and in pieces if buffers are scarce.
 pub(crate) async fn write_padded<P: Platform>(
     shared: &Shared<P>,
-    (file, path): (&impl File<Bytes = BytesOf<P>>, &Path),
+    file: &impl File<Bytes = BytesOf<P>>,
+    path: &Path,
     mut bytes: &[u8],
     mut at: u64,
 ) -> Result<(), IoError> {
@@ -106,14 +124,22 @@ pub(crate) async fn read_range_double_checked<F: File>(
     Ok(bytes)
 }
 
-/// Reads up to `len` bytes from the block-aligned position `from`. Also returns the positions of
-/// unreadable blocks, relative to `from`. Such blocks are filled with 0xff, because zeros would
-/// look like a slot that was never written.
-pub(crate) async fn read_and_locate_bad_blocks<F: File>(
+/// The result of [`read_blocks`].
+pub(crate) struct BlocksRead {
+    /// Unreadable blocks are filled with 0xff, because zeros would look like a slot that was never
+    /// written.
+    pub(crate) bytes: Vec<u8>,
+    /// The positions of the unreadable blocks in `bytes`.
+    pub(crate) unreadable_positions: Vec<u64>,
+}
+
+/// Reads up to `len` bytes from the block-aligned position `from`, and continues after
+/// unreadable blocks.
+pub(crate) async fn read_blocks<F: File>(
     file: &F,
     from: u64,
     len: usize,
-) -> Result<(Vec<u8>, Vec<u64>), IoError> {
+) -> Result<BlocksRead, IoError> {
     const READ_STEP_BYTES: usize = 4 << 20;
     let (mut bytes, mut unreadable) = (Vec::with_capacity(len.next_multiple_of(BLOCK)), Vec::new());
     // After a failed read, single blocks are read up to `single_blocks_end`, to find the unreadable
@@ -141,7 +167,7 @@ pub(crate) async fn read_and_locate_bad_blocks<F: File>(
         }
         at += step;
     }
-    Ok((bytes, unreadable))
+    Ok(BlocksRead { bytes, unreadable_positions: unreadable })
 }
 
 /// Extracts the bytes of `range` from the aligned `blocks` that were read for it.

@@ -14,7 +14,7 @@ use corelog_format::{
 use corelog_io::task::boxed;
 use corelog_io::{Buf, File, IoError, Open, Platform, found};
 
-use super::{PartitionDir, read_and_locate_bad_blocks};
+use super::{Durability, PartitionDir, read_blocks};
 use crate::canary::{self, Canary};
 use crate::error::OpenError;
 use crate::resources::scheduler::{IoClass, IoKind};
@@ -150,7 +150,7 @@ impl<P: Platform> PartitionDir<P> {
         let path = self.path(MANIFEST_FILE);
         let opened = self.shared.open_file(&path, Open { short: true, ..Open::default() }).await;
         let Some(file) = found(opened)? else { return Ok(LoadedManifest::Missing) };
-        let (slots, _) = read_and_locate_bad_blocks(&file, 0, 2 * SLOT_LEN).await?;
+        let slots = read_blocks(&file, 0, 2 * SLOT_LEN).await?.bytes;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
         file.close().await?;
         let (newer, slot) = match PartitionManifest::pick(a, b) {
@@ -233,22 +233,22 @@ impl<P: Platform> PartitionDir<P> {
     }
 
     /// Advances the stored mark over batches that were synced. The stored mark may lag after an
-    /// error, or after a power cut if `is_durable` is false.
+    /// error, or after a power cut if its write is not synced.
     pub(crate) async fn advance_durable_mark(
         &self,
         manifest: &mut ManifestState,
         mark: Mark,
-        is_durable: bool,
+        durability: Durability,
     ) -> Result<(), IoError> {
         boxed(self.make_manifest_slots_consistent(manifest)).await?;
         self.write_next_slot(
             manifest,
             ManifestBounds { durable_mark: mark, ..manifest.bounds },
-            Open { dsync: is_durable, ..OPEN_FOR_SLOT_WRITE },
+            Open { dsync: durability.is_synced(), ..OPEN_FOR_SLOT_WRITE },
         )
         .await?;
         (manifest.bounds.durable_mark, manifest.is_older_slot_stale) = (mark, true);
-        manifest.is_last_mark_write_durable = is_durable;
+        manifest.is_last_mark_write_durable = durability.is_synced();
         Ok(())
     }
 

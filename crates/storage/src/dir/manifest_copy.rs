@@ -10,7 +10,7 @@ use corelog_format::tier::{MANIFEST_COPY_FILE, PublishedManifest};
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 use corelog_io::{Disk, File, IoError, Open};
 
-use super::read_and_locate_bad_blocks;
+use super::read_blocks;
 
 /// Loads the copy in `dir`. Returns `None` if it is damaged or unreadable.
 pub(crate) async fn load<D: Disk>(
@@ -20,7 +20,7 @@ pub(crate) async fn load<D: Disk>(
 ) -> Result<Option<PublishedManifest>, IoError> {
     let file = disk.open(&dir.join(MANIFEST_COPY_FILE), Open::default()).await?;
     let len = file.len().await?.min(WHOLE_OBJECT_BYTES_MAX);
-    let (bytes, _) = read_and_locate_bad_blocks(&file, 0, len as usize).await?;
+    let bytes = read_blocks(&file, 0, len as usize).await?.bytes;
     file.close().await?;
     Ok(PublishedManifest::decode(&bytes, incarnation).ok())
 }

@@ -14,8 +14,8 @@ mod segment;
 pub(crate) mod swap;
 
 pub(crate) use files::{
-    FileContent, extract_range_from_blocks, read_and_locate_bad_blocks, read_range_double_checked,
-    write_padded,
+    BlocksRead, Durability, FileContent, extract_range_from_blocks, read_blocks,
+    read_range_double_checked, write_padded,
 };
 pub(crate) use reader::DirReader;
 pub(crate) use segment::CreateSegmentError;

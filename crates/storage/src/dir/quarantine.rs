@@ -11,6 +11,13 @@ use super::{DirReader, FileContent, PartitionDir, read_range_double_checked};
 use crate::resources::FileOf;
 use crate::segment::audit::READ_CHUNK_BYTES;
 
+/// The numbered copies of one file in quarantine.
+pub(crate) struct QuarantinedCopies {
+    pub(crate) names: Vec<String>,
+    /// The name for the next copy.
+    pub(crate) next_name: String,
+}
+
 impl<P: Platform> PartitionDir<P> {
     pub(crate) async fn sync_quarantine(&self) -> Result<(), IoError> {
         self.sync_folder(&self.path(QUARANTINE_DIR)).await
@@ -57,10 +64,8 @@ impl<P: Platform> PartitionDir<P> {
             // then truncated the tail.
             let Some((file, at)) = &tail else { return Ok(self.path(&name)) };
             if !is_identical_copy(copy, file, at).await? {
-                let (_, numbered) = self
-                    .quarantined_copy_names_and_next_name(&earlier_altered_stem(offset))
-                    .await?;
-                self.rename(&name, &numbered).await?;
+                let copies = self.quarantined_copies(&earlier_altered_stem(offset)).await?;
+                self.rename(&name, &copies.next_name).await?;
             }
         }
         let tail =
@@ -76,7 +81,8 @@ impl<P: Platform> PartitionDir<P> {
         file: &FileOf<P>,
         range: Range<u64>,
     ) -> Result<PathBuf, IoError> {
-        let (copies, mut name) = self.quarantined_copy_names_and_next_name(stem).await?;
+        let QuarantinedCopies { names: copies, next_name: mut name } =
+            self.quarantined_copies(stem).await?;
         for copy in copies {
             // An identical copy is overwritten, because the sync of its directory entry may have
             // failed.
@@ -88,18 +94,20 @@ impl<P: Platform> PartitionDir<P> {
         self.sync_quarantine().await.map(|()| self.path(&name))
     }
 
-    /// Returns the names of the numbered copies of `stem` in quarantine, and the name for the next
-    /// copy.
-    pub(crate) async fn quarantined_copy_names_and_next_name(
+    /// Lists the numbered copies of `stem` in quarantine.
+    pub(crate) async fn quarantined_copies(
         &self,
         stem: &str,
-    ) -> Result<(Vec<String>, String), IoError> {
+    ) -> Result<QuarantinedCopies, IoError> {
         self.create_quarantine().await?;
         let names = self.shared.list_dir(&self.path(QUARANTINE_DIR)).await?;
         let number = |name: &str| name.strip_prefix(stem)?.strip_prefix('.')?.parse::<u32>().ok();
         let numbers = names.iter().filter_map(|(name, _)| number(name.to_str()?)).map(u64::from);
         let name = |number| format!("{QUARANTINE_DIR}/{stem}.{number}");
-        Ok((numbers.clone().map(name).collect(), name(numbers.max().map_or(0, |last| last + 1))))
+        Ok(QuarantinedCopies {
+            names: numbers.clone().map(name).collect(),
+            next_name: name(numbers.max().map_or(0, |last| last + 1)),
+        })
     }
 }
 

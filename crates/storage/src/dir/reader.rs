@@ -8,7 +8,7 @@ use corelog_format::tier::PublishedManifest;
 use corelog_format::{index_file_name, segment_file_name};
 use corelog_io::{File, IoError, Open, Platform};
 
-use super::{PartitionDir, manifest, manifest_copy};
+use super::{Durability, PartitionDir, manifest, manifest_copy};
 use crate::config::Place;
 use crate::error::OpenError;
 use crate::resources::FileOf;
@@ -39,9 +39,9 @@ impl<'a, P: Platform> DirReader<'a, P> {
     pub(crate) async fn open_and_lock_segment(
         &self,
         segment: u64,
-        dsync: bool,
+        writes: Durability,
     ) -> Result<FileOf<P>, IoError> {
-        self.dir.open_and_lock_segment(segment, dsync).await
+        self.dir.open_and_lock_segment(segment, writes).await
     }
 
     /// Locks a segment on a read-only file system.

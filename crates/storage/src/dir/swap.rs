@@ -32,11 +32,8 @@ impl<P: Platform> PartitionDir<P> {
         self.rename(TEMPORARY_FILE, &complete).await?;
         self.remove(&index_file_name(segment)).await?;
         self.sync().await?;
-        let kept = if has_original {
-            Some(self.quarantined_copy_names_and_next_name(&log).await?.1)
-        } else {
-            None
-        };
+        let kept =
+            if has_original { Some(self.quarantined_copies(&log).await?.next_name) } else { None };
         let swapped = async {
             if let Some(kept) = &kept {
                 self.rename(&log, kept).await?;

@@ -11,6 +11,7 @@ use corelog_io::{Buf, Disk, File, FileId, IoError, IoOp, Open, Platform, align_u
 
 use super::JournalConfig;
 use super::ring::RecordGroup;
+use crate::dir::Durability;
 use crate::resources::scheduler::{IoClass, IoKind};
 use crate::resources::{FileOf, Shared};
 
@@ -75,7 +76,10 @@ impl<P: Platform> JournalFile<P> {
             let slot = if sequence.is_multiple_of(2) { Slot::B } else { Slot::A };
             let bytes = JournalHead { sequence, ..head }.encode();
             let range = slot.position()..slot.position() + SLOT_LEN as u64;
-            self.write_range_in_chunks(true, range, |_, into| into.copy_from_slice(&bytes)).await?;
+            self.write_range_in_chunks(Durability::Synced, range, |_, into| {
+                into.copy_from_slice(&bytes)
+            })
+            .await?;
             self.file_header_sequence.set(sequence);
         }
         Ok(())
@@ -83,26 +87,26 @@ impl<P: Platform> JournalFile<P> {
 
     pub(super) async fn write(&self, group: &RecordGroup) -> Result<(), IoError> {
         let range = group.file_offset..group.file_offset + align_up(group.len);
-        self.write_range_in_chunks(group.needs_dsync, range, |done, into| {
+        self.write_range_in_chunks(Durability::synced_if(group.needs_dsync), range, |done, into| {
             group.copy_into(done, into)
         })
         .await
     }
 
     pub(super) async fn write_zeros(&self, range: Range<u64>) -> Result<(), IoError> {
-        self.write_range_in_chunks(true, range, |_, into| into.fill(0)).await
+        self.write_range_in_chunks(Durability::Synced, range, |_, into| into.fill(0)).await
     }
 
     /// Writes `range`, in pieces if buffers are scarce. `fill` receives each piece's offset within
     /// the range, and its buffer.
     async fn write_range_in_chunks(
         &self,
-        needs_dsync: bool,
+        durability: Durability,
         range: Range<u64>,
         fill: impl Fn(usize, &mut [u8]),
     ) -> Result<(), IoError> {
-        let file = if needs_dsync { &self.dsync_handle } else { &self.handle };
-        let kind = IoKind::write(needs_dsync);
+        let file = if durability.is_synced() { &self.dsync_handle } else { &self.handle };
+        let kind = IoKind::write(durability.is_synced());
         let (mut done, len) = (0, (range.end - range.start) as usize);
         while done < len {
             // Retry on a timeout: like an append, a journal write waits indefinitely for a buffer.

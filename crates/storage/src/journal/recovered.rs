@@ -13,7 +13,7 @@ use corelog_io::{File, IoError, IoOp, Open, Platform, align_down, align_up, foun
 
 use super::backlog::BacklogEntry;
 use super::salvage::salvage_batches_with_incarnations;
-use crate::dir::{read_and_locate_bad_blocks, write_padded};
+use crate::dir::{BlocksRead, read_blocks, write_padded};
 use crate::error::OpenError;
 use crate::resources::{FileOf, Shared};
 
@@ -121,7 +121,7 @@ async fn read_opened_file<P: Platform>(
 ) -> Result<Option<Recovered>, OpenError> {
     let len = file.len().await?;
     let head_len = JOURNAL_RING_AT.min(len) as usize;
-    let (mut slots, _) = read_and_locate_bad_blocks(file, 0, head_len).await?;
+    let mut slots = read_blocks(file, 0, head_len).await?.bytes;
     slots.resize(head_len, 0xff);
     let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
     let head = match JournalHead::pick(a, b) {
@@ -140,10 +140,10 @@ async fn read_opened_file<P: Platform>(
         return Ok(Some(recovered));
     }
     let size = head.size.min(len.saturating_sub(JOURNAL_RING_AT));
-    let (mut ring, unreadable) =
-        read_and_locate_bad_blocks(file, JOURNAL_RING_AT, size as usize).await?;
+    let BlocksRead { bytes: mut ring, unreadable_positions } =
+        read_blocks(file, JOURNAL_RING_AT, size as usize).await?;
     ring.resize(size as usize, 0xff);
-    let scan = scan_journal(&head, &ring, &unreadable);
+    let scan = scan_journal(&head, &ring, &unreadable_positions);
     if let Some((first, last)) = scan.lost.first().zip(scan.lost.last()) {
         let at = JOURNAL_RING_AT + first.start % head.size;
         recovered.loss =
@@ -209,7 +209,7 @@ async fn rewrite_unsynced_records<P: Platform>(
             let why = "the journal is shorter than its head says";
             return Err(IoError::other(IoOp::Write, path, why));
         }
-        boxed(write_padded(shared, (file, path), &ring[at..at + len], JOURNAL_RING_AT + at as u64))
+        boxed(write_padded(shared, file, path, &ring[at..at + len], JOURNAL_RING_AT + at as u64))
             .await?;
         position += len as u64;
     }

@@ -12,6 +12,7 @@ use corelog_io::{Clock, File, IoError, Open, Platform};
 use super::Inner;
 use super::files::LogFiles;
 use crate::batch::Answer;
+use crate::dir::Durability;
 use crate::dir::manifest::ManifestState;
 use crate::notice::Notice;
 use crate::resources::BytesOf;
@@ -154,19 +155,21 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             || (self.appender.borrow().is_last_batch_journaled() && !self.is_index_save_due());
         // An error is ignored. The stored mark then lags until the next sync, which is always safe.
         let _ = match skips_index {
-            true => self.store_mark(guard, durable, true).await,
-            false => self.store_index_and_mark(guard, durable, false).await,
+            true => self.store_mark(guard, durable, Durability::Synced).await,
+            false => self.store_index_and_mark(guard, durable, Durability::Unsynced).await,
         };
     }
 
     /// Stores the index of the segment that was just sealed, and then the mark.
     pub(super) async fn checkpoint_after_seal(&self, sealed: u64, index: &SparseIndex) {
-        let Some(guard) = boxed(self.files.save_sealed_index(sealed, index, true)).await else {
+        let Some(guard) =
+            boxed(self.files.save_sealed_index(sealed, index, Durability::Synced)).await
+        else {
             return;
         };
         let mark = self.appender.borrow().durable_end();
         // An error is ignored. The stored mark then lags until the next sync, which is always safe.
-        let _ = self.store_index_and_mark(guard, mark, false).await;
+        let _ = self.store_index_and_mark(guard, mark, Durability::Unsynced).await;
     }
 
     /// Stores the mark and the active index now, and returns the mark. `None` if the partition is closed.
@@ -174,7 +177,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let guard = self.files.checkpoints.lock_manifest().await?;
         let mark = self.appender.borrow().durable_end();
         // An error is ignored, because it is always safe for the stored mark to lag.
-        let _ = self.store_index_and_mark(guard, mark, false).await;
+        let _ = self.store_index_and_mark(guard, mark, Durability::Unsynced).await;
         Some(mark)
     }
 
@@ -184,10 +187,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let Some(guard) = self.files.checkpoints.lock_manifest().await else { return };
         let mark = self.appender.borrow().durable_end();
         if self.is_index_save_due() {
-            let _ = boxed(self.save_active_index(false)).await;
+            let _ = boxed(self.save_active_index(Durability::Unsynced)).await;
         }
         // An error is ignored, because the drain is retried if the stored mark lags.
-        let _ = self.store_mark(guard, mark, false).await;
+        let _ = self.store_mark(guard, mark, Durability::Unsynced).await;
     }
 
     fn is_index_save_due(&self) -> bool {
@@ -200,7 +203,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     pub(super) async fn checkpoint_on_close(&self, end: Option<Mark>) -> Result<(), IoError> {
         let Some(guard) = self.files.checkpoints.lock_manifest().await else { return Ok(()) };
         let mark = end.unwrap_or(self.appender.borrow().durable_end());
-        let result = self.store_index_and_mark(guard, mark, end.is_some()).await;
+        let result =
+            self.store_index_and_mark(guard, mark, Durability::synced_if(end.is_some())).await;
         if !self.files.checkpoints.is_durable_mark_frozen
             && !self.files.checkpoints.last_store_failed.get()
             && let Some(mut guard) = self.files.checkpoints.lock_manifest().await
@@ -218,18 +222,18 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         &self,
         guard: ManifestGuard<'_>,
         mark: Mark,
-        syncs_index: bool,
+        index_durability: Durability,
     ) -> Result<(), IoError> {
         // The index is a hint: if it cannot be stored now, it is stored or rebuilt later.
-        let _ = boxed(self.save_active_index(syncs_index)).await;
-        self.store_mark(guard, mark, true).await
+        let _ = boxed(self.save_active_index(index_durability)).await;
+        self.store_mark(guard, mark, Durability::Synced).await
     }
 
     async fn store_mark(
         &self,
         mut guard: ManifestGuard<'_>,
         mark: Mark,
-        is_durable: bool,
+        durability: Durability,
     ) -> Result<(), IoError> {
         let manifest = &mut guard.manifest;
         let before = manifest.bounds().durable_mark;
@@ -237,7 +241,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             > (before.next_offset, before.segment, before.position);
         let result = match (self.files.checkpoints.is_durable_mark_frozen, ahead) {
             (true, _) => Ok(()),
-            (false, true) => self.files.dir.advance_durable_mark(manifest, mark, is_durable).await,
+            (false, true) => self.files.dir.advance_durable_mark(manifest, mark, durability).await,
             (false, false) => self.files.dir.roll_back_manifest(manifest).await,
         };
         self.files.checkpoints.last_store_failed.set(result.is_err());
@@ -249,11 +253,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Brings the index file of the active segment up to date.
-    async fn save_active_index(&self, syncs_index: bool) -> Result<(), IoError> {
+    async fn save_active_index(&self, durability: Durability) -> Result<(), IoError> {
         let active = self.view.segments.borrow().active_base_offset();
         let write = self.view.active_index.borrow().prepare_write(|len| self.shared.alloc(len));
         let Some(write) = write else { return Ok(()) };
-        let entries = boxed(self.files.write_index(active, write, syncs_index)).await?;
+        let entries = boxed(self.files.write_index(active, write, durability)).await?;
         // A roll may have replaced the index with that of the next segment meanwhile.
         if self.view.segments.borrow().active_base_offset() == active {
             self.view.active_index.borrow_mut().mark_saved(entries);
@@ -269,14 +273,14 @@ impl<P: Platform> LogFiles<P> {
         &self,
         sealed: u64,
         index: &SparseIndex,
-        syncs_index: bool,
+        durability: Durability,
     ) -> Option<ManifestGuard<'_>> {
         let guard = self.checkpoints.lock_manifest().await?;
         // A trim may have removed the segment meanwhile. An index file without its log would never
         // be deleted.
         let is_kept = self.segments.borrow().first_base_offset() <= sealed;
         if is_kept && let Some(write) = index.prepare_write(|len| self.shared.alloc(len)) {
-            let _ = boxed(self.write_index(sealed, write, syncs_index)).await;
+            let _ = boxed(self.write_index(sealed, write, durability)).await;
         }
         Some(guard)
     }
@@ -287,7 +291,7 @@ impl<P: Platform> LogFiles<P> {
         &self,
         segment: u64,
         write: IndexWrite<BytesOf<P>>,
-        syncs_index: bool,
+        durability: Durability,
     ) -> Result<usize, IoError> {
         let shared = &self.shared;
         let path = index_path(&self.location.dir, segment);
@@ -300,7 +304,7 @@ impl<P: Platform> LogFiles<P> {
         };
         let file = shared.scheduled_file(IoClass::Metadata, file);
         let entries = write.write_to(&file).await?.total_entries;
-        if syncs_index {
+        if durability.is_synced() {
             file.sync().await?;
         }
         file.close().await?;

@@ -15,6 +15,7 @@ use corelog_io::task::boxed;
 
 use super::files::LogFiles;
 use crate::condition::Operation;
+use crate::dir::Durability;
 use crate::resources::scheduler::IoClass;
 use crate::segment::index::SparseIndex;
 use crate::segment::scanner::{BatchWalker, scan_expectation_for_offset};
@@ -34,7 +35,7 @@ pub(super) fn start_rebuild<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
         if let Some(index) = boxed(build_index(&task, segment, after)).await {
             let index = Rc::new(index);
             task.view.partition_resources.cache_index(segment, &index);
-            boxed(task.save_sealed_index(segment, &index, false)).await;
+            boxed(task.save_sealed_index(segment, &index, Durability::Unsynced)).await;
         } else {
             task.suspect_segment(segment);
             task.verify_suspected_segments();

@@ -16,7 +16,7 @@ use super::Repairer;
 use super::source::GapFetcher;
 use crate::canary::{self, Canary};
 use crate::dir::swap::TEMPORARY_FILE;
-use crate::dir::{read_range_double_checked, write_padded};
+use crate::dir::{Durability, read_range_double_checked, write_padded};
 use crate::notice::Notice;
 use crate::partition::files::LogFiles;
 use crate::repair_source::RepairError;
@@ -208,7 +208,7 @@ impl<P: Platform> Repairer<P> {
         }
         drop(manifest_lock);
         let (end, index) = installed?;
-        boxed(log.save_sealed_index(offsets.start, &index, false)).await;
+        boxed(log.save_sealed_index(offsets.start, &index, Durability::Unsynced)).await;
         Ok(end)
     }
 
@@ -368,6 +368,6 @@ impl<P: Platform> ReplacementWriter<'_, P> {
     async fn write_buffered(&mut self, len: usize) -> Result<(), IoError> {
         let at = self.summary.bytes - self.write_buffer.len() as u64;
         let (bytes, path) = (self.write_buffer.drain(..len), self.log.dir.path(TEMPORARY_FILE));
-        boxed(write_padded(&self.log.shared, (&self.file, &path), bytes.as_slice(), at)).await
+        boxed(write_padded(&self.log.shared, &self.file, &path, bytes.as_slice(), at)).await
     }
 }

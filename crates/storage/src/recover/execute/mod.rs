@@ -14,7 +14,7 @@ use super::step::{RecoveryStep, SEGMENT_COPY_FILE, SEGMENT_COPY_INTENT_FILE};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::dir::manifest::ManifestState;
-use crate::dir::{CreateSegmentError, DirReader, FileContent, PartitionDir};
+use crate::dir::{CreateSegmentError, DirReader, Durability, FileContent, PartitionDir};
 use crate::error::OpenError;
 use crate::resources::FileOf;
 use crate::resources::scheduler::close_if_last_reference;
@@ -155,7 +155,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 set_len_and_sync(&*self.active_segment_base_and_file().1, len).await?
             }
             RecoveryStep::ReleasePreallocatedSpace { segment, len } => {
-                let file = dir.open_and_lock_segment(segment, false).await?;
+                let file = dir.open_and_lock_segment(segment, Durability::Unsynced).await?;
                 let allocated = file.len().await?;
                 if allocated > len && allocated == align_up(allocated) && !file.is_linked().await? {
                     set_len_and_sync(&file, len).await?;
@@ -177,7 +177,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             RecoveryStep::CreateManifest => dir.create_manifest().await?,
             RecoveryStep::RewriteManifest => dir.rewrite_manifest(self.manifest()).await?,
             RecoveryStep::AdvanceDurableMark(mark) => {
-                drop(dir.advance_durable_mark(self.manifest(), mark, true).await)
+                drop(dir.advance_durable_mark(self.manifest(), mark, Durability::Synced).await)
             }
             RecoveryStep::CommitManifest(bounds) => {
                 boxed(dir.commit_manifest(
@@ -205,7 +205,8 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
     }
 
     async fn open_as_active(&mut self, segment: u64) -> Result<(), IoError> {
-        let file = self.dir.open_and_lock_segment(segment, self.config.enforce_fsync).await?;
+        let writes = Durability::synced_if(self.config.enforce_fsync);
+        let file = self.dir.open_and_lock_segment(segment, writes).await?;
         self.active_segment_base_and_file = Some((segment, Rc::new(file)));
         Ok(())
     }
@@ -229,7 +230,8 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
 
     async fn create_segment(&mut self, segment: u64) -> Result<(), IoError> {
         self.close_active().await?;
-        let created = boxed(self.dir.create_segment(segment, self.config.enforce_fsync)).await;
+        let writes = Durability::synced_if(self.config.enforce_fsync);
+        let created = boxed(self.dir.create_segment(segment, writes)).await;
         let file = created.map_err(
             |(CreateSegmentError::Retryable(error) | CreateSegmentError::Fatal(error))| error,
         )?;
@@ -239,7 +241,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
 
     async fn quarantine_segment(&mut self, segment: u64, used_bytes: u64) -> Result<(), IoError> {
         let (dir, name) = (self.dir, segment_file_name(segment));
-        let file = dir.open_and_lock_segment(segment, false).await?;
+        let file = dir.open_and_lock_segment(segment, Durability::Unsynced).await?;
         if used_bytes > 0 && !file.is_linked().await? {
             set_len_and_sync(&file, used_bytes).await?;
         }
@@ -250,7 +252,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             dir.remove(&name).await?;
             self.report.blank_removed += 1;
         } else {
-            let (_, kept) = dir.quarantined_copy_names_and_next_name(&name).await?;
+            let kept = dir.quarantined_copies(&name).await?.next_name;
             dir.rename(&name, &kept).await?;
             self.report.cut_bytes += used_bytes;
             self.report.quarantined.push(dir.path(&kept));
@@ -267,7 +269,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
         // reappear and describe other batches.
         dir.remove(&name).await?;
         dir.sync().await?;
-        let file = dir.open_and_lock_segment(end.segment, false).await?;
+        let file = dir.open_and_lock_segment(end.segment, Durability::Unsynced).await?;
         if must_copy || file.is_linked().await? {
             boxed(self.replace_by_copy(end.segment, &file, end.position)).await?;
         } else {

@@ -126,7 +126,7 @@ impl<'a, P: Platform> SegmentRewriter<'a, P> {
     async fn write_buffered(&mut self, len: usize) -> Result<(), IoError> {
         let (bytes, at) = (self.write_buffer.drain(..len), self.write_position);
         self.write_position += len as u64;
-        boxed(write_padded(&self.dir.shared, (&*self.file, &self.path), bytes.as_slice(), at)).await
+        boxed(write_padded(&self.dir.shared, &*self.file, &self.path, bytes.as_slice(), at)).await
     }
 
     /// Reads one block, padded with zeros. Part of a batch cannot be verified by its checksum, so
