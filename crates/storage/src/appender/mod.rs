@@ -61,7 +61,7 @@ use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::config::{LogConfig, SharedLimits};
 use crate::error::{AppendError, Fault};
-use crate::journal::{BatchOfferDecision, FlushUrgency, StampedBatch};
+use crate::journal::{BatchOffer, BatchOfferDecision, FlushUrgency, StampedBatch};
 use crate::resources::scheduler::IoRequest;
 use crate::resources::tail_cache::{BatchLocation, Chunk, TailCache};
 use crate::segment::index::SparseIndex;
@@ -117,7 +117,7 @@ pub(crate) struct StepContext<'a, D: Disk> {
     /// Whether the active segment's file is open.
     pub(crate) is_file_open: bool,
     /// Offers a small batch to the journal. See `Journal::offer_batch`.
-    pub(crate) offer_to_journal: &'a dyn Fn(u64, bool, &mut u64) -> BatchOfferDecision,
+    pub(crate) offer_to_journal: &'a dyn Fn(BatchOffer<'_>) -> BatchOfferDecision,
 }
 
 /// A stamped batch that is being copied into the tail buffer.

@@ -17,7 +17,7 @@ use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::error::AppendError;
 use crate::journal::backlog::BacklogEntry;
-use crate::journal::{BatchArrival, BatchOfferDecision, FlushUrgency, StampedBatch};
+use crate::journal::{BatchArrival, BatchOffer, BatchOfferDecision, FlushUrgency, StampedBatch};
 use crate::watermarks::Watermarks;
 
 /// Batches that arrive within this many microseconds count as one burst.
@@ -83,7 +83,7 @@ impl<D: Disk, A> Appender<D, A> {
         &mut self,
         (batch, ack): (&AdmittedBatch, Ack),
         (now_us, max_timestamp_us): (u64, u64),
-        offer: impl FnOnce(u64, bool, &mut u64) -> BatchOfferDecision,
+        offer: impl FnOnce(BatchOffer<'_>) -> BatchOfferDecision,
     ) -> bool {
         let earliest_us = self.min_next_timestamp();
         let Some(journaling) = &mut self.journaling else { return false };
@@ -136,7 +136,7 @@ impl<D: Disk, A> Appender<D, A> {
         len: usize,
         ack: Ack,
         now_us: u64,
-        offer: impl FnOnce(u64, bool, &mut u64) -> BatchOfferDecision,
+        offer: impl FnOnce(BatchOffer<'_>) -> BatchOfferDecision,
     ) -> BatchOfferDecision {
         let limit = if ack == Ack::Written { 2 * SMALL_BATCH_BYTES } else { SMALL_BATCH_BYTES };
         // Hysteresis: the limit is a quarter higher for a partition that already uses the journal,
@@ -145,11 +145,11 @@ impl<D: Disk, A> Appender<D, A> {
         let is_durable = self.effective_ack_level(ack) == Ack::Durable;
         match self.journaling.as_mut().map(|journaling| &mut journaling.traffic) {
             Some(traffic) if len < JOURNAL_BATCH_BYTES && !traffic.bypasses_journal(now_us) => {
-                offer(
+                offer(BatchOffer {
                     now_us,
-                    traffic.mean_batch_bytes < small_batch_bytes || is_durable,
-                    &mut traffic.last_active_period_number,
-                )
+                    is_small_or_durable: traffic.mean_batch_bytes < small_batch_bytes || is_durable,
+                    last_active_period: &mut traffic.last_active_period_number,
+                })
             }
             _ => BatchOfferDecision::Decline,
         }

@@ -42,6 +42,13 @@ const MIN_AVOIDABLE_WRITES_TO_CREATE_JOURNAL: u64 = 500;
 /// drain, so the journal would save no writes.
 pub(super) const MAX_BATCH_INTERVAL_FOR_JOURNAL_US: u64 = 10_000_000;
 
+/// Where the cost model would write a small batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CheaperPath {
+    Journal,
+    Segment,
+}
+
 /// The arrival of a small batch, as input to the cost model.
 #[derive(Clone, Copy)]
 pub(crate) struct BatchArrival {
@@ -155,15 +162,14 @@ impl JournalCostEstimator {
 pub(super) struct CostModel([JournalCostEstimator; 2]);
 
 impl CostModel {
-    /// Records `batch`, and returns whether it is cheaper in the journal. `last_segment_write_us`
-    /// is the partition's state: the arrival time of the batch that began its last segment write,
-    /// or 0.
-    pub(super) fn record_batch_and_check_journal_cheaper(
+    /// Records `batch`, and returns where it is cheaper to write. `last_segment_write_us` is the
+    /// partition's state: the arrival time of the batch that began its last segment write, or 0.
+    pub(super) fn record_batch(
         &mut self,
         batch: BatchArrival,
         last_segment_write_us: &mut u64,
         device: DeviceCapacity,
-    ) -> bool {
+    ) -> CheaperPath {
         let (now_us, is_awaited) = (batch.now_us, batch.flush_after.is_none());
         // A partition that uses the journal stays there while the other class of batches favours
         // it. Otherwise a partition with mixed acknowledgement levels would keep switching between
@@ -191,7 +197,10 @@ impl CostModel {
             class.last_journal_write_us = now_us;
             class.counts.writes_needed_with_journal += 1;
         }
-        (class.periods_left_using_journal > 0 || stays) && !is_rare
+        match (class.periods_left_using_journal > 0 || stays) && !is_rare {
+            true => CheaperPath::Journal,
+            false => CheaperPath::Segment,
+        }
     }
 
     /// Whether the journal has been cheaper for long enough to justify creating its file.

@@ -9,7 +9,8 @@ use corelog_io::task::caught;
 use corelog_io::{Clock, IoError, Platform, Spawn};
 
 use super::file::JournalFile;
-use super::state::{JournalState, JournalStep, MAINTENANCE_TICK_INTERVAL};
+use super::ring::{CompletedWrite, FlushTimer, ReachedOffset};
+use super::state::{FaultChange, JournalState, JournalStep, MAINTENANCE_TICK_INTERVAL};
 use super::{Journal, JournalCore, JournalNotice, JournaledPartition};
 use crate::batch::Ack;
 use crate::resources::scheduler::{InFlightSyncGuard, SyncableLog, UnsyncedAgeTracker};
@@ -52,14 +53,17 @@ impl<P: Platform> JournalCore<P> {
     fn run_step(self: &Rc<Self>, step: JournalStep) {
         match step {
             JournalStep::Write(group) => {
-                let (position, is_durable) = (group.ring_position, group.needs_dsync);
+                let write = CompletedWrite {
+                    group_position: group.ring_position,
+                    is_durable: group.needs_dsync,
+                };
                 self.spawn_io(
                     async move |core, file| {
                         let began_us = core.now_us();
                         file.write(&group).await?;
                         let mut state = core.state.borrow_mut();
                         state.unwritten_bytes_max = Some(core.shared.max_buffered_bytes() as u64);
-                        if is_durable {
+                        if write.is_durable {
                             state.overlap_estimator.record_write(
                                 group.record_count(),
                                 began_us,
@@ -69,7 +73,7 @@ impl<P: Platform> JournalCore<P> {
                         Ok(())
                     },
                     move |core, is_ok| {
-                        core.state.borrow_mut().on_write_completed(position, is_durable, is_ok)
+                        core.state.borrow_mut().on_write_completed(is_ok.then_some(write))
                     },
                 );
             }
@@ -86,11 +90,9 @@ impl<P: Platform> JournalCore<P> {
             JournalStep::StoreFileHeader(head) => self.spawn_io(
                 async move |_, file| file.store_file_header(head).await,
                 move |core, is_ok| {
-                    if core
-                        .state
-                        .borrow_mut()
-                        .record_header_and_check_recovered(is_ok.then_some(head))
-                    {
+                    let change =
+                        core.state.borrow_mut().on_file_header_stored(is_ok.then_some(head));
+                    if change == FaultChange::Ended {
                         (core.observer)(&JournalNotice::Resumed);
                     }
                 },
@@ -103,9 +105,9 @@ impl<P: Platform> JournalCore<P> {
                 self.shared.platform().spawn().turn_to_io(),
                 JournalState::on_writes_submitted,
             ),
-            JournalStep::StartFlushTimerForGroupAt(time, position) => self
-                .update_state_after_delay(self.shared.write_delay(time), move |s| {
-                    s.on_flush_timer(position)
+            JournalStep::StartFlushTimer(FlushTimer { delay, group_position }) => self
+                .update_state_after_delay(self.shared.write_delay(delay), move |s| {
+                    s.on_flush_timer(group_position)
                 }),
             JournalStep::StartMaintenanceTimer => self.update_state_after_delay(
                 MAINTENANCE_TICK_INTERVAL,
@@ -113,8 +115,10 @@ impl<P: Platform> JournalCore<P> {
             ),
             JournalStep::Drain(partition) => self
                 .update_state_after(caught(partition.drain(), drop), JournalState::on_drain_ended),
-            JournalStep::NotifyOffsetReached(partition, level, end) => {
-                call_if_alive(&partition, |partition| partition.on_journal_progress(level, end))
+            JournalStep::NotifyOffsetReached(ReachedOffset { partition, level, end_offset }) => {
+                call_if_alive(&partition, |partition| {
+                    partition.on_journal_progress(level, end_offset)
+                })
             }
             JournalStep::NotifyFailure(waiter, error) => {
                 call_if_alive(&waiter.partition, |partition| {

@@ -51,14 +51,15 @@ use corelog_format::BatchHeader;
 use corelog_io::task::boxed;
 use corelog_io::{IoError, Platform};
 
-pub(crate) use cost::BatchArrival;
+pub(crate) use cost::{BatchArrival, CheaperPath};
 pub use recovered::{Recovered, Replay};
 pub(crate) use ring::FlushUrgency;
-pub(crate) use state::BatchOfferDecision;
+pub(crate) use state::{BatchOffer, BatchOfferDecision};
 
 use self::backlog::{Backlog, BacklogEntry};
 use self::cost::CostModel;
 use self::file::JournalFile;
+use self::pins::BacklogForReplay;
 use self::ring::{JournalWaiter, Ring};
 use self::state::JournalState;
 use crate::batch::Ack;
@@ -171,6 +172,13 @@ pub(crate) trait JournaledPartition {
     /// Makes one attempt to drain the partition's backlog. After a failure, the partition retries
     /// by itself.
     fn drain(self: Rc<Self>) -> Pin<Box<dyn Future<Output = ()>>>;
+}
+
+/// What the journal holds for a partition that is being opened.
+pub(crate) struct BatchesToReplay {
+    pub(crate) entries: Vec<BacklogEntry>,
+    /// If the partition may have lost batches, the error that explains why.
+    pub(crate) possible_loss: Option<Arc<IoError>>,
 }
 
 /// The journal of one shard. Cheap to clone; local to its thread.
@@ -307,16 +315,17 @@ impl<P: Platform> Journal<P> {
         self.core.state.borrow().is_enabled_on_demand
     }
 
-    /// Records a small batch in the cost model, and returns whether it is cheaper in the journal
-    /// than in its segment. `last_segment_write_us` is state that the partition keeps between
-    /// calls, initially 0.
-    pub(crate) fn record_batch_and_check_journal_cheaper(
+    /// Records a small batch in the cost model, and returns where it is cheaper to write.
+    /// `last_segment_write_us` is state that the partition keeps between calls, initially 0.
+    pub(crate) fn record_batch(
         &self,
         batch: BatchArrival,
         last_segment_write_us: &mut u64,
-    ) -> bool {
-        let Some(cost_model) = &mut *self.core.cost_model.borrow_mut() else { return false };
-        let is_cheaper = cost_model.record_batch_and_check_journal_cheaper(
+    ) -> CheaperPath {
+        let Some(cost_model) = &mut *self.core.cost_model.borrow_mut() else {
+            return CheaperPath::Segment;
+        };
+        let cheaper = cost_model.record_batch(
             batch,
             last_segment_write_us,
             self.core.shared.device_capacity_per_shard(),
@@ -326,21 +335,17 @@ impl<P: Platform> Journal<P> {
         {
             on_need();
         }
-        is_cheaper
+        cheaper
     }
 
-    /// Returns whether the journal accepts a batch now. The first flag of `benefits` is true if the
-    /// batch is small or durable, so that its partition counts towards the threshold
-    /// [`JournalConfig::direct_partitions`]. The second is the result of
-    /// [`Journal::record_batch_and_check_journal_cheaper`]. `last_active_period` is state that the
-    /// partition keeps between calls, initially 0.
+    /// Returns whether the journal accepts a batch now. `cheaper` is the last result of
+    /// [`Journal::record_batch`] for its partition.
     pub(crate) fn offer_batch(
         &self,
-        now_us: u64,
-        benefits: (bool, bool),
-        last_active_period: &mut u64,
+        offer: BatchOffer<'_>,
+        cheaper: CheaperPath,
     ) -> BatchOfferDecision {
-        self.core.state.borrow_mut().offer_batch(now_us, benefits, last_active_period)
+        self.core.state.borrow_mut().offer_batch(offer, cheaper)
     }
 
     /// Calls [`JournaledPartition::on_journal_space_available`] once an offer would no longer
@@ -422,24 +427,20 @@ impl<P: Platform> Journal<P> {
     }
 
     /// Returns the batches that a partition must replay as it opens, from an earlier run or an
-    /// earlier open instance. If the partition may have lost batches, this also returns the error
-    /// that explains why.
-    pub(crate) fn batches_to_replay(
-        &self,
-        incarnation: u64,
-    ) -> (Vec<BacklogEntry>, Option<Arc<IoError>>) {
-        let (entries, earlier, possible_loss) =
+    /// earlier open instance.
+    pub(crate) fn batches_to_replay(&self, incarnation: u64) -> BatchesToReplay {
+        let BacklogForReplay { batches, earlier_instance } =
             self.core.state.borrow_mut().backlogs.copy_backlog_for_replay(incarnation);
         // After a panic, the earlier instance of the partition may still be alive. Poison it, so
         // that it cannot write.
-        if let Some(earlier) = earlier {
+        if let Some(earlier) = earlier_instance {
             let why = std::io::Error::other("the partition was opened again");
             earlier.on_journal_failure(
                 u64::MAX,
                 &IoError::new(corelog_io::IoOp::Write, "journal", why),
             );
         }
-        (entries, possible_loss)
+        batches
     }
 
     /// The salt of the earlier run's journal, if a partition's batches come from there.

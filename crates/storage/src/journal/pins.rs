@@ -13,7 +13,7 @@ use corelog_io::IoError;
 
 use super::backlog::{Backlog, BacklogEntry};
 use super::ring::{JournalWaiter, Ring};
-use super::{BatchOwner, JournaledOffsets, JournaledPartition, Replay};
+use super::{BatchOwner, BatchesToReplay, JournaledOffsets, JournaledPartition, Replay};
 
 /// The registration of a partition's non-empty backlog.
 struct RegisteredBacklog {
@@ -51,10 +51,12 @@ pub(super) struct BacklogRegistry {
     backlog_bytes: u64,
 }
 
-/// The batches of a backlog, its partition if that is still alive, and the error that explains a
-/// possible loss of batches.
-type BacklogForReplay =
-    (Vec<BacklogEntry>, Option<Rc<dyn JournaledPartition>>, Option<Arc<IoError>>);
+/// A copy of a backlog.
+pub(super) struct BacklogForReplay {
+    pub(super) batches: BatchesToReplay,
+    /// The partition that journaled the batches, if it is still alive.
+    pub(super) earlier_instance: Option<Rc<dyn JournaledPartition>>,
+}
 
 impl BacklogRegistry {
     pub(super) fn backlog_bytes(&self) -> u64 {
@@ -210,14 +212,14 @@ impl BacklogRegistry {
     pub(super) fn copy_backlog_for_replay(&mut self, incarnation: u64) -> BacklogForReplay {
         let possible_loss = self.possible_loss_by_incarnation.get(&incarnation).cloned();
         let Some(registered) = self.backlogs_by_incarnation.get_mut(&incarnation) else {
-            return (Vec::new(), None, possible_loss);
+            let batches = BatchesToReplay { entries: Vec::new(), possible_loss };
+            return BacklogForReplay { batches, earlier_instance: None };
         };
         let entries = registered.backlog.borrow().entries_ending_after(0).cloned().collect();
-        (
-            entries,
-            registered.partition.take().and_then(|partition| partition.upgrade()),
-            possible_loss,
-        )
+        BacklogForReplay {
+            batches: BatchesToReplay { entries, possible_loss },
+            earlier_instance: registered.partition.take().and_then(|partition| partition.upgrade()),
+        }
     }
 
     /// Returns how far a partition's batches are written and durable in their journal. `ring` is

@@ -12,7 +12,7 @@ use corelog_io::task::boxed;
 use corelog_io::{File, IoError, IoOp, Open, Platform, align_down, align_up, found};
 
 use super::backlog::BacklogEntry;
-use super::salvage::salvage_batches_with_incarnations;
+use super::salvage::{SalvagedBatch, salvage_batches};
 use crate::dir::{BlocksRead, read_blocks, write_padded};
 use crate::error::OpenError;
 use crate::resources::{FileOf, Shared};
@@ -176,8 +176,8 @@ async fn read_opened_file<P: Platform>(
             may_follow_lost_records: !scan.lost.is_empty(),
         });
     }
-    for (incarnation, entry) in
-        scan.lost.iter().flat_map(|lost| salvage_batches_with_incarnations(&head, &ring, lost))
+    for SalvagedBatch { incarnation, entry } in
+        scan.lost.iter().flat_map(|lost| salvage_batches(&head, &ring, lost))
     {
         let entries = &mut recovered.replays.entry(incarnation).or_default().entries;
         entries.insert(entries.partition_point(|it| it.ring_position < entry.ring_position), entry);

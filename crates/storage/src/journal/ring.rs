@@ -93,6 +93,25 @@ impl RecordGroup {
     }
 }
 
+/// A timer after which a group must be written.
+pub(super) struct FlushTimer {
+    pub(super) delay: Duration,
+    pub(super) group_position: u64,
+}
+
+/// The successful write of a group.
+pub(super) struct CompletedWrite {
+    pub(super) group_position: u64,
+    pub(super) is_durable: bool,
+}
+
+/// The notification that a waiting partition's batches below `end_offset` have reached `level`.
+pub(super) struct ReachedOffset {
+    pub(super) partition: Weak<dyn JournaledPartition>,
+    pub(super) level: Ack,
+    pub(super) end_offset: u64,
+}
+
 pub(super) struct Ring {
     /// The journal's head, as it is stored in both slots.
     pub(super) stored_file_header: JournalHead,
@@ -230,9 +249,10 @@ impl Ring {
         }
     }
 
-    /// Takes the flush timer that should be started, with the position of its group.
-    pub(super) fn take_flush_delay_and_group_position(&mut self) -> Option<(Duration, u64)> {
-        self.flush_timer_to_start.take().map(|after| (after, self.open_group.ring_position))
+    /// Takes the flush timer that should be started.
+    pub(super) fn take_flush_timer(&mut self) -> Option<FlushTimer> {
+        let delay = self.flush_timer_to_start.take()?;
+        Some(FlushTimer { delay, group_position: self.open_group.ring_position })
     }
 
     pub(super) fn on_flush_timer(&mut self, position: u64) {
@@ -307,7 +327,8 @@ impl Ring {
         self.zero_fill_in_flight = None;
     }
 
-    pub(super) fn on_write_completed(&mut self, position: u64, is_durable: bool) {
+    pub(super) fn on_write_completed(&mut self, completed: CompletedWrite) {
+        let CompletedWrite { group_position: position, is_durable } = completed;
         let write = self.in_flight_group_writes.iter_mut().find(|write| write.0 == position);
         let (_, next, is_complete) = write.expect("the group was in flight");
         *is_complete = true;
@@ -339,19 +360,21 @@ impl Ring {
         }
     }
 
-    /// Takes the next waiting partition to notify, with the level and the offset that its batches
-    /// have reached.
-    pub(super) fn pop_waiter_with_reached_offset(
-        &mut self,
-    ) -> Option<(Weak<dyn JournaledPartition>, Ack, u64)> {
+    /// Takes the next notification that is due.
+    pub(super) fn pop_reached_offset(&mut self) -> Option<ReachedOffset> {
+        let reached = |JournalWaiter { partition, end_offset }, level| ReachedOffset {
+            partition,
+            level,
+            end_offset,
+        };
         let synced = self.durable_position();
         if let Some((_, waiter)) =
             self.write_waiters_by_group_position.pop_front_if(|(at, _)| *at < self.written_position)
         {
-            return Some((waiter.partition, Ack::Written, waiter.end_offset));
+            return Some(reached(waiter, Ack::Written));
         }
         let (_, waiter) =
             self.sync_waiters_by_group_position.pop_front_if(|(at, _)| *at < synced)?;
-        Some((waiter.partition, Ack::Durable, waiter.end_offset))
+        Some(reached(waiter, Ack::Durable))
     }
 }

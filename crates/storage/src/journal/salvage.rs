@@ -14,32 +14,33 @@ use corelog_io::{BLOCK, align_down};
 
 use super::backlog::BacklogEntry;
 
-/// Returns the intact batches that can be found in the range `lost`, with their incarnations. It
-/// may not find all of them.
-pub(super) fn salvage_batches_with_incarnations(
+/// An intact batch in a damaged part of the ring.
+pub(super) struct SalvagedBatch {
+    pub(super) incarnation: u64,
+    pub(super) entry: BacklogEntry,
+}
+
+/// Returns the intact batches that can be found in the range `lost`. It may not find all of them.
+pub(super) fn salvage_batches(
     head: &JournalHead,
     ring: &Bytes,
     lost: &Range<u64>,
-) -> Vec<(u64, BacklogEntry)> {
+) -> Vec<SalvagedBatch> {
     let groups = (align_down(lost.start)..lost.end).step_by(BLOCK);
     let (mut found, mut position) = (Vec::new(), lost.start);
     for first in [lost.start].into_iter().chain(groups.map(|at| at + journal_group::LEN as u64)) {
         position = position.max(first);
         while position < lost.end
-            && let Some((incarnation, entry)) = incarnation_and_batch_at(head, ring, position)
+            && let Some(batch) = batch_at(head, ring, position)
         {
-            position += (journal_record::LEN + entry.bytes.len()) as u64;
-            found.push((incarnation, entry));
+            position += (journal_record::LEN + batch.entry.bytes.len()) as u64;
+            found.push(batch);
         }
     }
     found
 }
 
-fn incarnation_and_batch_at(
-    head: &JournalHead,
-    ring: &Bytes,
-    position: u64,
-) -> Option<(u64, BacklogEntry)> {
+fn batch_at(head: &JournalHead, ring: &Bytes, position: u64) -> Option<SalvagedBatch> {
     let (stored, rest) = ring.get((position % head.size) as usize..)?.split_first_chunk()?;
     let (batch, after) = UnverifiedBatch::split_first(rest).ok()?;
     let incarnation =
@@ -57,7 +58,7 @@ fn incarnation_and_batch_at(
         may_follow_torn_write: false,
         may_follow_lost_records: true,
     };
-    Some((incarnation, entry))
+    Some(SalvagedBatch { incarnation, entry })
 }
 
 /// Finds the incarnation for which the computed record header of `batch` differs from `stored` in

@@ -20,9 +20,11 @@ use corelog_format::{BATCH_HEADER_LEN, JOURNAL_GROUP_ROOM, JournalHead};
 use corelog_io::IoError;
 
 use super::arena::Arena;
-use super::cost::MAX_BATCH_INTERVAL_FOR_JOURNAL_US;
+use super::cost::{CheaperPath, MAX_BATCH_INTERVAL_FOR_JOURNAL_US};
 use super::pins::BacklogRegistry;
-use super::ring::{FlushUrgency, JournalWaiter, RecordGroup, Ring};
+use super::ring::{
+    CompletedWrite, FlushTimer, FlushUrgency, JournalWaiter, ReachedOffset, RecordGroup, Ring,
+};
 use super::write_overlap::AppendWriteOverlapEstimator;
 use super::{
     BatchOwner, JournalProgress, JournalStats, JournaledOffsets, JournaledPartition, StampedBatch,
@@ -49,6 +51,16 @@ const MAX_ADMISSIBLE_BYTES_WHILE_NEARLY_FULL: i64 = 1 << 20;
 /// active for one to two periods.
 const PARTITION_ACTIVITY_PERIOD_US: u64 = 1_000_000;
 
+/// A batch that a partition offers to the journal.
+pub(crate) struct BatchOffer<'a> {
+    pub(crate) now_us: u64,
+    /// Whether its partition counts towards the threshold
+    /// [`JournalConfig::direct_partitions`](super::JournalConfig::direct_partitions).
+    pub(crate) is_small_or_durable: bool,
+    /// State that the partition keeps between offers, initially 0.
+    pub(crate) last_active_period: &'a mut u64,
+}
+
 /// The journal's decision on a small batch that is offered to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BatchOfferDecision {
@@ -69,14 +81,14 @@ pub(super) enum JournalStep {
     /// Let the thread submit its writes to the device, then call
     /// [`JournalState::on_writes_submitted`].
     SubmitWrites,
-    /// After this time, call [`JournalState::on_flush_timer`] for the group at this position.
-    StartFlushTimerForGroupAt(Duration, u64),
+    /// After the delay, call [`JournalState::on_flush_timer`] for the group.
+    StartFlushTimer(FlushTimer),
     /// Sync the file, which is written up to this position.
     Sync(u64),
     StoreFileHeader(JournalHead),
     /// After [`MAINTENANCE_TICK_INTERVAL`], call [`JournalState::on_maintenance_tick`].
     StartMaintenanceTimer,
-    NotifyOffsetReached(Weak<dyn JournaledPartition>, Ack, u64),
+    NotifyOffsetReached(ReachedOffset),
     NotifyFailure(JournalWaiter, Rc<IoError>),
     NotifySpaceAvailable(Weak<dyn JournaledPartition>),
     Drain(Rc<dyn JournaledPartition>),
@@ -114,6 +126,14 @@ struct InFlightJournalSteps {
     has_maintenance_timer: bool,
 }
 
+/// The effect of a stored file header on the journal's fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FaultChange {
+    Unchanged,
+    /// The journal had a fault, and accepts batches again.
+    Ended,
+}
+
 /// Counts the partitions that received small batches in this period and the one before.
 #[derive(Default)]
 struct ActivePartitionCounter {
@@ -122,7 +142,7 @@ struct ActivePartitionCounter {
 }
 
 impl ActivePartitionCounter {
-    fn mark_active_and_count(&mut self, now_us: u64, last_active_period: &mut u64) -> usize {
+    fn mark_active(&mut self, now_us: u64, last_active_period: &mut u64) {
         let period = now_us / PARTITION_ACTIVITY_PERIOD_US + 1;
         if period != self.period_number {
             self.previous_and_current_counts = [
@@ -137,6 +157,9 @@ impl ActivePartitionCounter {
         }
         self.previous_and_current_counts[1] +=
             usize::from(std::mem::replace(last_active_period, period) != period);
+    }
+
+    fn count(&self) -> usize {
         self.previous_and_current_counts[0].max(self.previous_and_current_counts[1])
     }
 }
@@ -235,15 +258,19 @@ impl JournalState {
 
     pub(super) fn offer_batch(
         &mut self,
-        now_us: u64,
-        (is_small, is_cheaper): (bool, bool),
-        last_active_period: &mut u64,
+        offer: BatchOffer<'_>,
+        cheaper: CheaperPath,
     ) -> BatchOfferDecision {
-        let is_wanted = self.max_partitions_without_journal == 0
-            || (is_small
-                && self.active_partitions.mark_active_and_count(now_us, last_active_period)
-                    > self.max_partitions_without_journal)
-            || is_cheaper;
+        let BatchOffer { now_us, is_small_or_durable, last_active_period } = offer;
+        let has_many_partitions = match self.max_partitions_without_journal {
+            0 => true,
+            max if is_small_or_durable => {
+                self.active_partitions.mark_active(now_us, last_active_period);
+                self.active_partitions.count() > max
+            }
+            _ => false,
+        };
+        let is_wanted = has_many_partitions || cheaper == CheaperPath::Journal;
         match &self.ring {
             Some(ring) if is_wanted && self.is_running_and_healthy() => {
                 match self.can_accept_batch(ring) {
@@ -363,8 +390,7 @@ impl JournalState {
             self.counts.syncs += 1;
             return Some(JournalStep::Sync(ring.written_position));
         }
-        ring.take_flush_delay_and_group_position()
-            .map(|(after, position)| JournalStep::StartFlushTimerForGroupAt(after, position))
+        ring.take_flush_timer().map(JournalStep::StartFlushTimer)
     }
 
     fn next_callback_step(&mut self) -> Option<JournalStep> {
@@ -372,9 +398,9 @@ impl JournalState {
         // Report all progress before a failure. Otherwise durable batches would be reported as
         // lost.
         if (self.in_flight.write_submission == WriteSubmissionState::Idle || self.fault.is_some())
-            && let Some((partition, level, end_offset)) = ring.pop_waiter_with_reached_offset()
+            && let Some(reached) = ring.pop_reached_offset()
         {
-            return Some(JournalStep::NotifyOffsetReached(partition, level, end_offset));
+            return Some(JournalStep::NotifyOffsetReached(reached));
         }
         if let Some(fault) = &self.fault
             && let Some(waiter) = self.partitions_to_notify_of_fault.pop_front()
@@ -464,11 +490,12 @@ impl JournalState {
             && !self.in_flight.yielding_for_records
     }
 
-    pub(super) fn on_write_completed(&mut self, position: u64, is_durable: bool, succeeded: bool) {
+    /// Records that a write has completed, or with `None` that it has failed.
+    pub(super) fn on_write_completed(&mut self, write: Option<CompletedWrite>) {
         self.in_flight.writes -= 1;
         self.on_writes_submitted();
-        if succeeded {
-            self.ring().on_write_completed(position, is_durable);
+        if let Some(write) = write {
+            self.ring().on_write_completed(write);
             self.ticks_without_progress = 0;
             self.publish_progress();
         }
@@ -508,11 +535,10 @@ impl JournalState {
         }
     }
 
-    /// Records that `head` was stored, or with `None` that storing it failed. Returns whether this
-    /// ends a fault.
-    pub(super) fn record_header_and_check_recovered(&mut self, head: Option<JournalHead>) -> bool {
+    /// Records that `head` was stored, or with `None` that storing it failed.
+    pub(super) fn on_file_header_stored(&mut self, head: Option<JournalHead>) -> FaultChange {
         self.in_flight.storing_file_header = false;
-        let Some(head) = head else { return false };
+        let Some(head) = head else { return FaultChange::Unchanged };
         let is_unused = self.backlogs.backlogs_in_ring_count() == 0
             && self.is_ring_idle()
             && head.start == self.ring().end_position();
@@ -522,7 +548,7 @@ impl JournalState {
             false => self.ring().stored_file_header = head,
         }
         self.ticks_without_progress = 0;
-        is_repaired
+        if is_repaired { FaultChange::Ended } else { FaultChange::Unchanged }
     }
 
     pub(super) fn is_running(&self) -> bool {

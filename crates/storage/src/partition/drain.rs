@@ -21,8 +21,8 @@ use crate::condition::Condition;
 use crate::error::AppendError;
 use crate::journal::backlog::{Backlog, BacklogEntry};
 use crate::journal::{
-    BatchArrival, BatchOfferDecision, BatchOwner, FlushUrgency, Journal, JournaledPartition,
-    StampedBatch,
+    BatchArrival, BatchOffer, BatchOfferDecision, BatchOwner, CheaperPath, FlushUrgency, Journal,
+    JournaledPartition, StampedBatch,
 };
 use crate::signal::Promise;
 
@@ -38,10 +38,9 @@ pub(super) struct JournalLink<P: Platform> {
     pub(super) backlog: Rc<RefCell<Backlog>>,
     incarnation: u64,
     /// The arrival time of the batch that began this partition's last segment write, as estimated
-    /// by [`Journal::record_batch_and_check_journal_cheaper`]. `is_journal_cheaper` is that
-    /// function's last result.
+    /// by [`Journal::record_batch`]. `cheaper_path` is that function's last result.
     last_segment_write_us: Cell<u64>,
-    is_journal_cheaper: Cell<bool>,
+    cheaper_path: Cell<CheaperPath>,
     /// The replay is complete when the stored mark reaches this offset. `None` if no replay is in
     /// progress.
     replay_end_offset: Cell<Option<u64>>,
@@ -64,7 +63,7 @@ impl<P: Platform> JournalLink<P> {
             backlog: Rc::new(RefCell::new(Backlog::new(entries.unwrap_or_default()))),
             incarnation,
             last_segment_write_us: Cell::new(0),
-            is_journal_cheaper: Cell::new(false),
+            cheaper_path: Cell::new(CheaperPath::Segment),
             replay_end_offset: Cell::new(replay_end),
             running_drains: Cell::new(0),
             retry_delay: Cell::new(None),
@@ -78,22 +77,12 @@ impl<P: Platform> JournalLink<P> {
 
     pub(super) fn record_arrival(&self, batch: BatchArrival) {
         let mut write_us = self.last_segment_write_us.get();
-        self.is_journal_cheaper
-            .set(self.journal.record_batch_and_check_journal_cheaper(batch, &mut write_us));
+        self.cheaper_path.set(self.journal.record_batch(batch, &mut write_us));
         self.last_segment_write_us.set(write_us);
     }
 
-    pub(super) fn offer_batch(
-        &self,
-        now_us: u64,
-        is_small: bool,
-        last_active_period: &mut u64,
-    ) -> BatchOfferDecision {
-        self.journal.offer_batch(
-            now_us,
-            (is_small, self.is_journal_cheaper.get()),
-            last_active_period,
-        )
+    pub(super) fn offer_batch(&self, offer: BatchOffer<'_>) -> BatchOfferDecision {
+        self.journal.offer_batch(offer, self.cheaper_path.get())
     }
 
     pub(super) fn is_draining(&self) -> bool {

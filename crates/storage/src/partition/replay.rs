@@ -15,7 +15,7 @@ use crate::dir::PartitionDir;
 use crate::dir::manifest::empty_segment_mark;
 use crate::error::{AppendError, OpenError};
 use crate::journal::backlog::BacklogEntry;
-use crate::journal::{Journal, JournaledOffsets};
+use crate::journal::{BatchesToReplay, Journal, JournaledOffsets};
 use crate::recover::plan::closed_log_change::ClosedLogChange;
 use crate::recover::plan::replay::{ConsecutiveBatches, ReplayPlan};
 use crate::recover::{OpenDamage, OpenReport, apply_change, quarantine_batches};
@@ -46,7 +46,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         config: LogConfig,
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
-        let (mut entries, journal_error) = journal.batches_to_replay(location.incarnation);
+        let BatchesToReplay { mut entries, possible_loss: journal_error } =
+            journal.batches_to_replay(location.incarnation);
         let (opened, mut report) =
             boxed(recover(&shared, &location, &config, &entries, synced)).await?;
         let condition =

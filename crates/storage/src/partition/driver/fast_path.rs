@@ -9,7 +9,7 @@ use corelog_io::{Clock, Platform};
 use super::Inner;
 use super::panic_guard::AckPanicGuard;
 use crate::batch::{Ack, AdmittedBatch, Answer};
-use crate::journal::BatchOfferDecision;
+use crate::journal::{BatchOffer, BatchOfferDecision};
 use crate::partition::drain::JournalLink;
 
 impl<P: Platform, A: Answer> Inner<P, A> {
@@ -30,8 +30,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         // Pending acknowledgements must be sent first, and a replica must refuse an unstamped
         // batch, so both take the slow path.
         let may_skip = appender.ready_responses.is_empty() && !self.shared.has_replicas();
-        let offer = |now_us, is_small, period: &mut u64| match may_skip {
-            true => link.offer_batch(now_us, is_small, period),
+        let offer = |offer: BatchOffer<'_>| match may_skip {
+            true => link.offer_batch(offer),
             false => BatchOfferDecision::Decline,
         };
         appender

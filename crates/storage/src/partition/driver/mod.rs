@@ -188,9 +188,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             visible_end_offset: self.view.visible_end_limit.get(),
             scheduler: self,
             is_file_open: self.active_file.borrow().is_some(),
-            offer_to_journal: &|now_us, is_small, period| {
-                self.journal_link().offer_batch(now_us, is_small, period)
-            },
+            offer_to_journal: &|offer| self.journal_link().offer_batch(offer),
         };
         let action = self.update_appender(|appender| appender.next_action(&context));
         if let Some(wall_us) = wall_us.get() {
