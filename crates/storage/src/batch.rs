@@ -60,6 +60,14 @@ impl Scratch {
     }
 }
 
+/// A batch's new header, and its unchanged bytes.
+pub(crate) struct StampedParts {
+    pub(crate) encoded_header: [u8; BATCH_HEADER_LEN],
+    pub(crate) header: BatchHeader,
+    /// The whole batch, which still begins with the old header.
+    pub(crate) bytes: Bytes,
+}
+
 /// A verified producer batch, ready to be sent to the shard that owns its partition. The bytes are
 /// shared, not copied.
 #[derive(Debug)]
@@ -180,22 +188,21 @@ impl AdmittedBatch {
         self.admitted.message_count()
     }
 
-    /// Assigns the partition, offset and timestamp. Returns the new header, both encoded and
-    /// parsed, and the batch's bytes, which still begin with the old header.
+    /// Assigns the partition, offset and timestamp.
     #[inline]
     pub(crate) fn stamp(
         mut self,
         partition_id: u32,
         base_offset: u64,
         base_timestamp: u64,
-    ) -> ([u8; BATCH_HEADER_LEN], BatchHeader, Bytes) {
+    ) -> StampedParts {
         assert!(self.matches_required_offset(base_offset), "the condition was checked");
         let header = self.admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
         let fields = *self.admitted.header();
         if let Some(scratch) = self.scratch_pool {
             scratch.return_buffer(self.admitted.into_scratch());
         }
-        (header, fields, self.bytes)
+        StampedParts { encoded_header: header, header: fields, bytes: self.bytes }
     }
 }
 

@@ -19,6 +19,13 @@ const SPECULATIVE_BUFFER_BYTES_MAX: u64 = 64 << 10;
 /// buffer is held for `flush_after`, while other partitions may be waiting for buffers.
 const MAX_FLUSH_DELAY_FOR_SPECULATIVE_BUFFERS: Duration = Duration::from_millis(20);
 
+/// The size of a tail buffer.
+pub(super) struct BufferSize {
+    pub(super) total_bytes: usize,
+    /// How much of it may be filled.
+    pub(super) usable_bytes: usize,
+}
+
 pub(super) struct TailBufferSizing {
     max_write_bytes: usize,
     max_burst_bytes: u64,
@@ -71,16 +78,16 @@ impl TailBufferSizing {
         self.max_write_bytes.min(limit)
     }
 
-    /// Returns the length of the tail buffer that begins at file position `start`, and how much of
-    /// it may be filled. The buffer begins with the `partial_block_len` bytes of the file's last,
-    /// partial block, and `waiting_bytes` are waiting to be copied into it.
-    pub(super) fn next_buffer_total_and_usable_len(
+    /// Returns the size of the tail buffer that begins at file position `start`. The buffer begins
+    /// with the `partial_block_len` bytes of the file's last, partial block, and `waiting_bytes`
+    /// are waiting to be copied into it.
+    pub(super) fn next_buffer_size(
         &self,
         start: u64,
         partial_block_len: usize,
         waiting_bytes: usize,
         limit: usize,
-    ) -> (usize, usize) {
+    ) -> BufferSize {
         let largest = self.max_write_bytes(limit);
         let guessed = (partial_block_len + self.expected_burst_bytes)
             .min(SPECULATIVE_BUFFER_BYTES_MAX as usize);
@@ -89,8 +96,11 @@ impl TailBufferSizing {
         let buffer = wanted.clamp(BLOCK, largest).next_power_of_two();
         // Do not split data that fits into one write just to align it.
         if (partial_block_len + waiting_bytes).max(self.doubled_last_buffer_bytes) <= largest {
-            return (buffer, buffer);
+            return BufferSize { total_bytes: buffer, usable_bytes: buffer };
         }
-        (buffer, largest - (start % largest as u64) as usize)
+        BufferSize {
+            total_bytes: buffer,
+            usable_bytes: largest - (start % largest as u64) as usize,
+        }
     }
 }

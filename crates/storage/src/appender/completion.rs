@@ -14,17 +14,32 @@ use super::tail::BufferedSegmentTail;
 use crate::batch::Ack;
 use crate::error::{AppendError, Fault};
 
+/// The effect of a completed write on the end of the written batches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WrittenEnd {
+    Advanced,
+    Unchanged,
+}
+
+/// The effect of an allocation that failed for lack of space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DiskFullOutcome {
+    /// The next batch needs all of that space, so a smaller allocation cannot help.
+    BatchRefused,
+    NothingRefused,
+}
+
 impl<D: Disk, A> Appender<D, A> {
-    /// Handles the completion of write `id`. Returns whether `written_end` has advanced.
-    pub(crate) fn on_write_completed(&mut self, id: u64) -> bool {
-        let Some(position) = self.writes.on_completed(id) else { return false };
+    /// Handles the completion of write `id`.
+    pub(crate) fn on_write_completed(&mut self, id: u64) -> WrittenEnd {
+        let Some(position) = self.writes.on_completed(id) else { return WrittenEnd::Unchanged };
         let (before, ready_before) = (self.written_end.position, self.ready_responses.len());
         while let Some(end) = self.unwritten_batch_ends.pop_front_if(|end| end.position <= position)
         {
             self.written_end = end;
         }
         if self.written_end.position == before {
-            return false;
+            return WrittenEnd::Unchanged;
         }
         self.watermarks.raise(Ack::Written, self.written_end.next_offset);
         if self.config.enforce_fsync {
@@ -36,7 +51,7 @@ impl<D: Disk, A> Appender<D, A> {
             self.ready_responses.len() - ready_before,
             self.written_end.position - before,
         );
-        true
+        WrittenEnd::Advanced
     }
 
     /// The id of the first write that has not completed. Write ids equal the chunk numbers in
@@ -80,19 +95,17 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Handles an allocation up to `to` that failed for lack of space. If the next batch needs all
-    /// of that space, retrying with a smaller allocation cannot help, so this refuses the batch and
-    /// returns true.
-    pub(crate) fn handle_disk_full_and_check_refused(&mut self, to: u64, error: IoError) -> bool {
+    /// Handles an allocation up to `to` that failed for lack of space.
+    pub(crate) fn on_disk_full(&mut self, to: u64, error: IoError) -> DiskFullOutcome {
         self.mark_operation_finished(|in_flight| &mut in_flight.allocating);
         let need = self.next_batch_len().map(|len| align_up(self.tail.end_position() + len));
         let least = need.filter(|need| *need > self.preallocation.allocated_bytes());
         self.preallocation.on_disk_full();
-        let is_refused = least.is_some_and(|need| to <= need);
-        if is_refused {
+        if least.is_some_and(|need| to <= need) {
             self.refuse_next_batch(AppendError::StorageFull(Arc::new(error)));
+            return DiskFullOutcome::BatchRefused;
         }
-        is_refused
+        DiskFullOutcome::NothingRefused
     }
 
     /// The length of the batch that goes to the segment next.

@@ -48,6 +48,7 @@ use corelog_format::{BATCH_HEADER_LEN, Mark};
 use corelog_io::Disk;
 
 use self::buffer_sizing::TailBufferSizing;
+pub(crate) use self::completion::{DiskFullOutcome, WrittenEnd};
 use self::group_commit::GroupCommitState;
 use self::journaling::JournalingState;
 use self::prealloc::Preallocation;
@@ -56,7 +57,7 @@ use self::routing::Route;
 pub(crate) use self::scheduling::WriteScheduling;
 use self::states::{Lifecycle, RollEvent, RollState};
 use self::tail::BufferedSegmentTail;
-use self::writes::WriteQueue;
+use self::writes::{DispatchedWrite, WriteQueue};
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::config::{LogConfig, SharedLimits};
@@ -374,8 +375,8 @@ impl<D: Disk, A> Appender<D, A> {
             if let Some(index) = self.writes.next_dispatchable_index()
                 && let Some(request) = self.admit_write(context, self.writes.file_range(index))
             {
-                let (id, bytes, at) = self.writes.dispatch(index);
-                return Some(Action::Write { id, bytes, position: at, request });
+                let DispatchedWrite { id, bytes, position } = self.writes.dispatch(index);
+                return Some(Action::Write { id, bytes, position, request });
             }
             match self.process_next_request(context) {
                 StepResult::Progressed => continue,

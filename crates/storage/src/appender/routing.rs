@@ -12,7 +12,7 @@ use corelog_io::Disk;
 use super::requests::{PendingRequest, ReadyResponse, Waiter};
 use super::states::JournalMode;
 use super::{Action, Appender, StepContext, StepResult};
-use crate::batch::{Ack, AdmittedBatch, Appended};
+use crate::batch::{Ack, AdmittedBatch, Appended, StampedParts};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::error::AppendError;
@@ -81,8 +81,10 @@ impl<D: Disk, A> Appender<D, A> {
     /// otherwise [`Appender::push`].
     pub(crate) fn try_journal_fast_path(
         &mut self,
-        (batch, ack): (&AdmittedBatch, Ack),
-        (now_us, max_timestamp_us): (u64, u64),
+        batch: &AdmittedBatch,
+        ack: Ack,
+        now_us: u64,
+        max_timestamp_us: u64,
         offer: impl FnOnce(BatchOffer<'_>) -> BatchOfferDecision,
     ) -> bool {
         let earliest_us = self.min_next_timestamp();
@@ -319,7 +321,8 @@ impl<D: Disk, A> Appender<D, A> {
         let base_timestamp = existing_timestamp.unwrap_or(now_us.max(self.min_next_timestamp()));
         let (base_offset, message_count) = (self.watermarks.appended(), batch.message_count());
         let end = base_offset + u64::from(message_count);
-        let (_, header, bytes) = batch.stamp(self.partition_id, base_offset, base_timestamp);
+        let StampedParts { header, bytes, .. } =
+            batch.stamp(self.partition_id, base_offset, base_timestamp);
         let is_due = |marks: Watermarks, config: &LogConfig| {
             end - marks.written() >= config.messages_required_to_save.into()
         };

@@ -81,7 +81,7 @@ impl<D: Disk, A> Appender<D, A> {
         let buf = (wanted > buffer_len && context.scheduler.is_congested())
             .then(|| (context.alloc_buffer)(wanted));
         let Some(buf) = buf.flatten() else { return false };
-        let copied = self.tail.grow_and_count_copied_bytes(buf);
+        let copied = self.tail.grow(buf).copied_bytes;
         self.counters.add(|c| &c.bytes_carried, copied as u64);
         true
     }

@@ -3,10 +3,11 @@
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, IndexEntry, Mark};
 use corelog_io::{BLOCK, Disk, align_down};
 
+use super::buffer_sizing::BufferSize;
 use super::requests::{PendingRequest, Waiter};
 use super::states::{RollEvent, RollState};
 use super::{Action, Appender, BatchBeingCopied, StepContext, StepResult};
-use crate::batch::{Ack, Appended};
+use crate::batch::{Ack, Appended, StampedParts};
 use crate::error::AppendError;
 use crate::resources::tail_cache::BatchLocation;
 
@@ -118,7 +119,8 @@ impl<D: Disk, A> Appender<D, A> {
         };
         self.preallocation.record_batch_len(len);
         self.pending_bytes -= batch.len();
-        let (header, _, bytes) = batch.stamp(self.partition_id, base_offset, base_timestamp);
+        let StampedParts { encoded_header: header, bytes, .. } =
+            batch.stamp(self.partition_id, base_offset, base_timestamp);
         let location =
             BatchLocation { base_offset, base_timestamp, message_count: count, position: end, len };
         debug_assert_eq!(location.end_offset(), next_offset);
@@ -170,16 +172,13 @@ impl<D: Disk, A> Appender<D, A> {
         if !context.scheduler.may_hold_buffer_bytes(self.unwritten_bytes() + waiting_bytes) {
             return false;
         }
-        let (mut capacity, usable) = self.buffer_sizing.next_buffer_total_and_usable_len(
-            start,
-            carry,
-            waiting_bytes,
-            context.scheduler.max_write_bytes(),
-        );
+        let BufferSize { total_bytes: mut capacity, usable_bytes } = self
+            .buffer_sizing
+            .next_buffer_size(start, carry, waiting_bytes, context.scheduler.max_write_bytes());
         loop {
             match (context.alloc_buffer)(capacity) {
                 Some(buf) => {
-                    self.tail.install_buffer(buf, usable);
+                    self.tail.install_buffer(buf, usable_bytes);
                     return true;
                 }
                 // Memory is scarce, but a smaller buffer still allows progress.

@@ -13,6 +13,11 @@ use corelog_io::{BLOCK, Buf, align_down, align_up};
 /// therefore copied in pieces of this length, while the buffer is prefetched two pieces ahead.
 const COPY_PIECE_BYTES: usize = 1024;
 
+/// The cost of moving to a longer buffer.
+pub(crate) struct Grown {
+    pub(crate) copied_bytes: usize,
+}
+
 /// The end of the active segment, which is not part of a write yet. Positions are byte positions in
 /// the segment's file.
 pub(crate) struct BufferedSegmentTail<B> {
@@ -110,14 +115,13 @@ impl<B: Buf> BufferedSegmentTail<B> {
         self.buffer.as_ref().map_or(0, |window| window.buf.as_ref().len())
     }
 
-    /// Moves the buffered bytes into the longer buffer `buf`, and returns the number of bytes
-    /// copied.
-    pub(crate) fn grow_and_count_copied_bytes(&mut self, mut buf: B) -> usize {
+    /// Moves the buffered bytes into the longer buffer `buf`.
+    pub(crate) fn grow(&mut self, mut buf: B) -> Grown {
         let window = self.buffer.as_mut().expect("there is a buffer to grow");
         let used = (self.end_position - window.start_position) as usize;
         buf.as_mut()[..used].copy_from_slice(&window.buf.as_ref()[..used]);
         (window.usable_bytes, window.buf) = (buf.as_ref().len(), buf);
-        used
+        Grown { copied_bytes: used }
     }
 
     /// Copies as much of `bytes` as fits, and returns that length.

@@ -25,6 +25,14 @@ struct SegmentWrite<S> {
     state: WriteState<S>,
 }
 
+/// A write that was just marked as in flight.
+pub(crate) struct DispatchedWrite<S> {
+    pub(crate) id: u64,
+    pub(crate) bytes: S,
+    /// The position in the file.
+    pub(crate) position: u64,
+}
+
 /// The queue of one partition's writes.
 pub(crate) struct WriteQueue<S> {
     queue: VecDeque<SegmentWrite<S>>,
@@ -112,15 +120,19 @@ impl<S> WriteQueue<S> {
             || matches!(before.state, WriteState::Done)
     }
 
-    /// Marks write `index` as in flight, and returns its id, its bytes and its file position.
-    pub(crate) fn dispatch(&mut self, index: usize) -> (u64, S, u64) {
+    /// Marks write `index` as in flight.
+    pub(crate) fn dispatch(&mut self, index: usize) -> DispatchedWrite<S> {
         let write = &mut self.queue[index];
         let WriteState::Queued(bytes) = std::mem::replace(&mut write.state, WriteState::Dispatched)
         else {
             panic!("only a queued write is dispatched");
         };
         self.in_flight += 1;
-        (self.first_incomplete_id + index as u64, bytes, write.start_position)
+        DispatchedWrite {
+            id: self.first_incomplete_id + index as u64,
+            bytes,
+            position: write.start_position,
+        }
     }
 
     /// Records that a write has failed. It is no longer in flight, and the completed prefix never
@@ -172,7 +184,7 @@ mod tests {
 
     /// Dispatches the next write that is ready, and returns its id.
     fn dispatch_next(writes: &mut WriteQueue<u64>) -> Option<u64> {
-        writes.next_dispatchable_index().map(|index| writes.dispatch(index).0)
+        writes.next_dispatchable_index().map(|index| writes.dispatch(index).id)
     }
 
     #[test]

@@ -35,7 +35,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             false => BatchOfferDecision::Decline,
         };
         appender
-            .try_journal_fast_path((batch, ack), (now_us, clock.ceiling_us()), offer)
+            .try_journal_fast_path(batch, ack, now_us, clock.ceiling_us(), offer)
             .then_some(now_us)
     }
 

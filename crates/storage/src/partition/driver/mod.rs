@@ -20,7 +20,9 @@ pub(super) use self::appender_access::AppenderCell;
 pub(super) use self::panic_guard::PoisonOnPanic;
 use self::panic_guard::{AckPanicGuard, ClosePanicGuard};
 use super::Inner;
-use crate::appender::{Action, Appender, StepContext, WriteScheduling};
+use crate::appender::{
+    Action, Appender, DiskFullOutcome, StepContext, WriteScheduling, WrittenEnd,
+};
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
 use crate::condition::Condition;
@@ -330,10 +332,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     fn on_write_completed(self: &Rc<Self>, id: u64, outcome: Result<(), IoError>) {
         match outcome {
             Ok(()) => {
-                let moved = self.appender.borrow_mut().on_write_completed(id);
+                let written_end = self.appender.borrow_mut().on_write_completed(id);
                 self.cache_written_chunks();
                 self.release_unwritten_buffers();
-                if moved && self.config.enforce_fsync {
+                if written_end == WrittenEnd::Advanced && self.config.enforce_fsync {
                     self.schedule_checkpoint();
                 }
             }
@@ -392,7 +394,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 // next seal or close releases them.
                 let _ = file.set_len(reserved).await;
                 let reported = error.duplicate();
-                if self.appender.borrow_mut().handle_disk_full_and_check_refused(to, error) {
+                let outcome = self.appender.borrow_mut().on_disk_full(to, error);
+                if outcome == DiskFullOutcome::BatchRefused {
                     self.report_disk_full(&reported);
                 }
                 return self.run_driver();
