@@ -20,6 +20,13 @@ use std::rc::Rc;
 
 use crate::signal::Signal;
 
+/// One row of the table of conditions.
+struct ConditionRules {
+    /// The verdict for each [`Operation`].
+    verdicts: [Verdict; Operation::Retain as usize + 1],
+    remedy: Remedy,
+}
+
 /// A state that restricts an open partition, in ascending order of severity. Its error message
 /// names the remedy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -178,11 +185,11 @@ impl Condition {
     ];
 
     #[rustfmt::skip]
-    fn verdict_per_operation_and_remedy(self) -> ([Verdict; Operation::Retain as usize + 1], Remedy) {
+    fn rules(self) -> ConditionRules {
         use Remedy::{Operator, Reopen, Retry};
         let (ok, no) = (Verdict::Proceed, Verdict::Fail(self));
         let (read, next) = (Verdict::Wait(Event::BucketRead), Verdict::Wait(Event::Replaced));
-        match self {
+        let (verdicts, remedy) = match self {
             //                                          Long Confirm Accept       Main-        Hand
             //                        Append Poll Fetch Read Loss    Loss   Trim  tain  Backup Over  Ready Retain
             Self::Serving        => ([ok,    ok,  ok,   ok,  ok,     ok,    ok,   ok,   ok,    ok,   ok,   ok],   Retry),
@@ -200,17 +207,18 @@ impl Condition {
             Self::JournalLost    => ([no,    ok,  ok,   ok,  ok,     ok,    no,   no,   ok,    no,   no,   no],   Operator),
             Self::DirectoryLost  => ([no,    ok,  ok,   ok,  ok,     ok,    no,   no,   no,    no,   no,   no],   Operator),
             Self::FilesRemoved   => ([no,    ok,  ok,   ok,  no,     no,    no,   no,   no,    no,   no,   no],   Operator),
-        }
+        };
+        ConditionRules { verdicts, remedy }
     }
 
     /// Whether `operation` runs, waits or fails in this condition.
     pub fn verdict(self, operation: Operation) -> Verdict {
-        self.verdict_per_operation_and_remedy().0[operation as usize]
+        self.rules().verdicts[operation as usize]
     }
 
     /// Returns how this condition is resolved.
     pub fn remedy(self) -> Remedy {
-        self.verdict_per_operation_and_remedy().1
+        self.rules().remedy
     }
 }
 
@@ -225,6 +233,10 @@ impl ConditionSet {
     pub(crate) fn with_membership(self, condition: Condition, holds: bool) -> Self {
         let bit = 1 << condition as u16;
         ConditionSet(if holds { self.0 | bit } else { self.0 & !bit })
+    }
+
+    pub(crate) fn without(self, condition: Condition) -> Self {
+        self.with_membership(condition, false)
     }
 
     pub(crate) fn contains(self, condition: Condition) -> bool {

@@ -147,11 +147,9 @@ impl DeletionPermit {
         use Condition::{BehindBucket, Closed, Diverged, OffsetsUnread, RestoredBackup, Starting};
         // `Closed` can be ignored. A close waits for a deletion that holds the manifest lock, and
         // later deletions cannot acquire the lock.
-        let conditions = context.partition_conditions.with_membership(Closed, false);
+        let conditions = context.partition_conditions.without(Closed);
         let bucket_conditions = [Starting, RestoredBackup, Diverged, BehindBucket];
-        let local = bucket_conditions
-            .into_iter()
-            .fold(conditions, |all, it| all.with_membership(it, false));
+        let local = bucket_conditions.into_iter().fold(conditions, |all, it| all.without(it));
         if let Verdict::Fail(condition) = local.strictest_verdict(Operation::Trim) {
             return Err(DeletionDenial::PartitionUnusable(condition));
         }
