@@ -56,11 +56,28 @@ pub(crate) enum LoadedOffsets {
     NewerFormat(IoError),
 }
 
+/// The result of [`load_offsets`].
+pub(crate) struct OffsetsLoad {
+    pub(crate) offsets: LoadedOffsets,
+    pub(crate) file: OffsetsFileState,
+    /// Whether the file is damaged, in which case consumers start again from the beginning.
+    pub(crate) is_damaged: bool,
+}
+
+/// How a read treats an unreadable part of a file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum OnUnreadable {
+    #[default]
+    CountAsDamage,
+    /// For a retry, after the offsets could not be read when the partition was opened. A transient
+    /// I/O error must not reset the consumers of a running partition.
+    Fail,
+}
+
 /// Which of the consumer offset files exist in the partition's directory.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct OffsetFilePresence {
-    /// Whether this is a retry, after the offsets could not be read when the partition was opened.
-    is_read_retry: bool,
+    on_unreadable: OnUnreadable,
     /// Whether [`CONSUMERS_FILE`] exists.
     pub(crate) has_offsets_file: bool,
     /// Whether [`CONSUMER_OFFSETS_TEMPORARY_FILE`] exists. If so, a replacement of the offsets file may
@@ -76,7 +93,7 @@ impl OffsetFilePresence {
     /// The value for a retry, which does not list the directory and so tries every file that may
     /// hold offsets.
     pub(crate) const ASSUMED_ON_READ_RETRY: OffsetFilePresence = OffsetFilePresence {
-        is_read_retry: true,
+        on_unreadable: OnUnreadable::Fail,
         has_offsets_file: true,
         has_temporary_file: false,
         has_incomplete_offsets_marker: false,
@@ -86,19 +103,18 @@ impl OffsetFilePresence {
 
 /// Loads the consumer offsets from `dir`. It opens only the files in `listed`, because there may be
 /// many thousands of partitions and most have no such files. If file descriptors have run out, it
-/// closes idle files and retries once. The returned flag is true if the file is damaged, in which
-/// case consumers start again from the beginning.
-pub(crate) async fn load_offsets_and_check_damaged<P: Platform>(
+/// closes idle files and retries once.
+pub(crate) async fn load_offsets<P: Platform>(
     shared: &Shared<P>,
     dir: &Path,
     incarnation: u64,
     listed: OffsetFilePresence,
-) -> (LoadedOffsets, OffsetsFileState, bool) {
+) -> OffsetsLoad {
     let (disk, path) = (shared.platform().disk(), dir.join(CONSUMERS_FILE));
     let (mut offsets_file, mut is_damaged) = (OffsetsFileState::default(), false);
     let mut read = async || {
         let bytes = if listed.has_offsets_file {
-            read_offsets_file(disk, dir, listed.is_read_retry).await?
+            read_offsets_file(disk, dir, listed.on_unreadable).await?
         } else {
             None
         };
@@ -139,27 +155,29 @@ pub(crate) async fn load_offsets_and_check_damaged<P: Platform>(
         Err(error) if shared.try_reclaim_descriptors(&error).await => read().await,
         found => found,
     };
-    (found.unwrap_or_else(LoadedOffsets::Unreadable), offsets_file, is_damaged)
+    OffsetsLoad {
+        offsets: found.unwrap_or_else(LoadedOffsets::Unreadable),
+        file: offsets_file,
+        is_damaged,
+    }
 }
 
 /// The bytes of [`CONSUMERS_FILE`], if it exists.
 pub(super) async fn read_offsets_file<D: Disk>(
     disk: &D,
     dir: &Path,
-    is_retry: bool,
+    on_unreadable: OnUnreadable,
 ) -> Result<Option<Vec<u8>>, IoError> {
     let max = 2 * OffsetTable::slot_len(OFFSET_ENTRIES_MAX) as u64;
-    found(boxed(read_file(disk, &dir.join(CONSUMERS_FILE), max, is_retry)).await)
+    found(boxed(read_file(disk, &dir.join(CONSUMERS_FILE), max, on_unreadable)).await)
 }
 
-/// Reads a whole file, or returns no bytes if it is longer than `max`. An unreadable part counts as
-/// damaged, except on a retry, because a transient I/O error must not reset the consumers of a
-/// running partition.
+/// Reads a whole file, or returns no bytes if it is longer than `max`.
 async fn read_file<D: Disk>(
     disk: &D,
     path: &Path,
     max: u64,
-    is_retry: bool,
+    on_unreadable: OnUnreadable,
 ) -> Result<Vec<u8>, IoError> {
     let file = disk.open(path, Open { short: true, ..Open::default() }).await?;
     let len = file.len().await?;
@@ -169,7 +187,7 @@ async fn read_file<D: Disk>(
         match boxed(read_range_double_checked(&file, at..at + step as u64)).await {
             Ok(read) if read.is_empty() => break,
             Ok(read) => bytes.extend(read),
-            Err(error) if error.is_unreadable() && !is_retry => {
+            Err(error) if error.is_unreadable() && on_unreadable == OnUnreadable::CountAsDamage => {
                 let unreadable_len = (step as u64).min(len - at) as usize;
                 bytes.resize(bytes.len() + unreadable_len, 0xFF);
             }
@@ -191,8 +209,8 @@ async fn import_iggy_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<LoadedOffs
             let Some(id) = id.filter(|_| !is_dir && entries.len() < OFFSET_ENTRIES_MAX) else {
                 continue;
             };
-            let bytes =
-                boxed(read_file(disk, &dir.join(&name), OFFSET_RECORD_LEN as u64, false)).await?;
+            let (path, max) = (dir.join(&name), OFFSET_RECORD_LEN as u64);
+            let bytes = boxed(read_file(disk, &path, max, OnUnreadable::CountAsDamage)).await?;
             if let Ok(OffsetRecord { offset }) = OffsetRecord::decode(&bytes) {
                 entries.push(OffsetEntry { kind, id, offset });
             }

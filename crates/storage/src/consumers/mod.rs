@@ -29,11 +29,27 @@ use crate::signal::{Promise, Signal};
 pub use error::OffsetError;
 pub(crate) use file::{CONSUMERS_FILE, INCOMPLETE_OFFSETS_MARKER};
 pub(crate) use file::{
-    LoadedOffsets, OffsetFilePresence, OffsetsFileState, load_offsets_and_check_damaged,
+    LoadedOffsets, OffsetFilePresence, OffsetsFileState, OffsetsLoad, load_offsets,
 };
 use reread::OffsetsReadFailure;
 pub(crate) use reread::RereadsOffsets;
 pub(crate) use store::{PartitionWithOffsets, StoresOffsets};
+
+/// Whether the log may be appended to with the offsets that were just loaded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OffsetsReadiness {
+    Ready,
+    /// They were lowered or imported, and must be stored before anything is appended.
+    MustStore,
+    Unreadable,
+}
+
+/// Whether an operation has changed any offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OffsetsChange {
+    Changed,
+    Unchanged,
+}
 
 /// The stored offsets of one partition.
 pub(crate) struct ConsumerOffsets {
@@ -72,13 +88,12 @@ struct OffsetsState {
 
 impl ConsumerOffsets {
     /// Creates the offsets from those loaded at startup, for a log that ends at `initial_log_end`.
-    /// Also returns whether they must be stored before the log is used.
     pub(crate) fn new(
         loaded: LoadedOffsets,
         file: OffsetsFileState,
         listed: OffsetFilePresence,
         initial_log_end: u64,
-    ) -> (Self, bool) {
+    ) -> (Self, OffsetsReadiness) {
         // The lowest durable offset is not known yet, so assume 0, which protects every message.
         let mut state = OffsetsState {
             file,
@@ -87,7 +102,7 @@ impl ConsumerOffsets {
             ..OffsetsState::default()
         };
         state.has_incomplete_offsets_marker = listed.has_incomplete_offsets_marker;
-        let must_store = state.apply_loaded_and_check_must_store(loaded) == Some(true);
+        let readiness = state.apply_loaded(loaded);
         let state = RefCell::new(state);
         (
             ConsumerOffsets {
@@ -95,7 +110,7 @@ impl ConsumerOffsets {
                 store_requested: Rc::default(),
                 writer_finished: Rc::default(),
             },
-            must_store,
+            readiness,
         )
     }
 
@@ -172,9 +187,8 @@ impl OffsetsState {
         }
     }
 
-    /// Adopts the loaded offsets, lowering any that are beyond the end of the log. Returns whether
-    /// they must be stored before anything is appended, or `None` if they could not be read.
-    fn apply_loaded_and_check_must_store(&mut self, loaded: LoadedOffsets) -> Option<bool> {
+    /// Adopts the loaded offsets, lowering any that are beyond the end of the log.
+    fn apply_loaded(&mut self, loaded: LoadedOffsets) -> OffsetsReadiness {
         // The last offsets that a killed process wrote may not be durable yet.
         let is_known_durable = !matches!(loaded, LoadedOffsets::Stored(_));
         let is_retryable = !matches!(loaded, LoadedOffsets::NewerFormat(_));
@@ -188,7 +202,7 @@ impl OffsetsState {
             LoadedOffsets::Unreadable(error) | LoadedOffsets::NewerFormat(error) => {
                 self.read_failure =
                     Some(OffsetsReadFailure { error: Arc::new(error), is_retryable });
-                return None;
+                return OffsetsReadiness::Unreadable;
             }
         };
         self.offsets.clear();
@@ -204,7 +218,7 @@ impl OffsetsState {
             self.last_durable_sequence + u64::from(must_store || !is_known_durable);
         self.last_written_sequence =
             if must_store { self.last_durable_sequence } else { self.last_change_sequence };
-        Some(must_store)
+        if must_store { OffsetsReadiness::MustStore } else { OffsetsReadiness::Ready }
     }
 
     /// Removes the offsets of deleted groups. Returns whether there were any.
@@ -236,16 +250,14 @@ impl ConsumerOffsets {
         Ok(state.last_change_sequence)
     }
 
-    /// Removes the offsets of the groups that are not in `existing_ids`. Returns whether there were
-    /// any.
-    pub(crate) fn retain_groups_and_check_changed(
-        &self,
-        existing_ids: &Arc<[u32]>,
-        next_id: u32,
-    ) -> bool {
+    /// Removes the offsets of the groups that are not in `existing_ids`.
+    pub(crate) fn retain_groups(&self, existing_ids: &Arc<[u32]>, next_id: u32) -> OffsetsChange {
         let mut state = self.state.borrow_mut();
         state.groups = KnownGroups { existing_ids: Some(Arc::clone(existing_ids)), next_id };
         // If the offsets are unreadable now, they are filtered once they have been read.
-        state.check_usable().is_ok() && state.remove_deleted_groups_if_any()
+        match state.check_usable().is_ok() && state.remove_deleted_groups_if_any() {
+            true => OffsetsChange::Changed,
+            false => OffsetsChange::Unchanged,
+        }
     }
 }

@@ -14,8 +14,8 @@ use corelog_io::{Clock, IoError, Platform, Spawn};
 
 use super::store::OffsetWriter;
 use super::{
-    ConsumerOffsets, OffsetFilePresence, PartitionWithOffsets, StoresOffsets,
-    load_offsets_and_check_damaged,
+    ConsumerOffsets, OffsetFilePresence, OffsetsLoad, OffsetsReadiness, PartitionWithOffsets,
+    StoresOffsets, load_offsets,
 };
 use crate::notice::Notice;
 
@@ -77,20 +77,19 @@ pub(crate) trait RereadsOffsets: PartitionWithOffsets {
         // Holding the writer makes a close wait for this read.
         let mut writer = OffsetWriter::begin(self);
         let location = &self.dir().location;
-        let (loaded, offsets_file, damaged) = boxed(load_offsets_and_check_damaged(
+        let OffsetsLoad { offsets, file, is_damaged: damaged } = boxed(load_offsets(
             &self.dir().shared,
             &location.dir,
             location.incarnation,
             OffsetFilePresence::ASSUMED_ON_READ_RETRY,
         ))
         .await;
-        writer.file = offsets_file;
-        let must_store = state.borrow_mut().apply_loaded_and_check_must_store(loaded);
-        let is_read = match must_store {
-            None => false,
-            Some(must_store) => {
-                !must_store || writer.store_offsets_and_notify_waiters().await.is_ok()
-            }
+        writer.file = file;
+        let readiness = state.borrow_mut().apply_loaded(offsets);
+        let is_read = match readiness {
+            OffsetsReadiness::Ready => true,
+            OffsetsReadiness::MustStore => writer.store_offsets_and_notify_waiters().await.is_ok(),
+            OffsetsReadiness::Unreadable => false,
         };
         drop(writer);
         if !is_read {

@@ -8,6 +8,7 @@ use corelog_format::{ConsumerKind, OffsetEntry, OffsetTable};
 use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, Platform};
 
+use super::file::{OnUnreadable, read_offsets_file};
 use super::{
     ConsumerOffsets, INCOMPLETE_OFFSETS_MARKER, OffsetError, OffsetsFileState, OffsetsState,
 };
@@ -165,7 +166,8 @@ pub(crate) trait StoresOffsets: PartitionWithOffsets {
         let (stored, must_exist) =
             (state.borrow().last_durable_sequence, !state.borrow().offsets.is_empty());
         let disk = self.dir().shared.platform().disk();
-        let bytes = super::file::read_offsets_file(disk, &self.dir().location.dir, false).await?;
+        let bytes =
+            read_offsets_file(disk, &self.dir().location.dir, OnUnreadable::CountAsDamage).await?;
         let is_damaged = bytes.map_or(must_exist, |bytes| !OffsetTable::is_sound(&bytes));
         {
             let mut state = state.borrow_mut();

@@ -64,7 +64,9 @@ use crate::appender::requests::{PendingRequest, Waiter};
 use crate::batch::{Ack, AdmittedBatch, Answer};
 use crate::condition::{Condition, Operation};
 use crate::config::{ACCEPT_LOSS, LogConfig, Place};
-use crate::consumers::{ConsumerOffsets, RereadsOffsets, StoresOffsets};
+use crate::consumers::{
+    ConsumerOffsets, OffsetsLoad, OffsetsReadiness, RereadsOffsets, StoresOffsets, load_offsets,
+};
 use crate::dir::PartitionDir;
 use crate::dir::manifest::ManifestBounds;
 use crate::error::{AppendError, CloseError, Fault, LogError, OpenError};
@@ -251,15 +253,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             initial.opened.active_file.as_ref().map_or(0, |file| file.device()),
         );
         let listed = initial.opened.dir_metadata.consumer_offset_files;
-        let (loaded, offsets_file, damaged) =
-            boxed(crate::consumers::load_offsets_and_check_damaged(
-                &shared,
-                &location.dir,
-                location.incarnation,
-                listed,
-            ))
-            .await;
-        if damaged {
+        let OffsetsLoad { offsets, file, is_damaged } =
+            boxed(load_offsets(&shared, &location.dir, location.incarnation, listed)).await;
+        if is_damaged {
             report.damage.push(OpenDamage::ConsumerOffsets);
         }
         // Consumer offsets are normally lowered to the end of the log. If the journal is lost they
@@ -269,7 +265,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         } else {
             initial.end_offset_after_replay
         };
-        let (consumers, must_store) = ConsumerOffsets::new(loaded, offsets_file, listed, end);
+        let (consumers, readiness) = ConsumerOffsets::new(offsets, file, listed, end);
         report.stored_groups = consumers.group_ids();
         let recorded_damage =
             std::mem::take(&mut initial.opened.dir_metadata.damage_marker_offsets);
@@ -279,14 +275,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let is_missing =
             !listed.has_offsets_file && copy.is_some_and(|copy| !copy.offsets.is_empty());
         let is_lost = is_missing
-            || ((damaged || listed.has_incomplete_offsets_marker)
+            || ((is_damaged || listed.has_incomplete_offsets_marker)
                 && (copy.is_some() || shared.tier().is_some()));
         let inner = Self::build_inner(shared, location, config, initial, consumers);
         inner.files.awaits_consumer_offset_restore.set(is_lost && !inner.shared.has_replicas());
         // Consumer offsets that were lowered to the end of the log must be durable before any
         // append. Otherwise a crash could restore the higher offsets, and new messages would count
         // as consumed.
-        if !must_store {
+        if readiness != OffsetsReadiness::MustStore {
             inner.store_offsets_soon();
         } else if inner.appender.borrow().fault().is_none()
             && let Err(error) = inner.store_offsets_now().await

@@ -9,7 +9,9 @@ use super::{Inner, Partition};
 use crate::batch::{Ack, Answer};
 use crate::condition::Condition;
 use crate::consumer_key::ConsumerKey;
-use crate::consumers::{ConsumerOffsets, OffsetError, PartitionWithOffsets, StoresOffsets};
+use crate::consumers::{
+    ConsumerOffsets, OffsetError, OffsetsChange, PartitionWithOffsets, StoresOffsets,
+};
 use crate::dir::PartitionDir;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
@@ -67,7 +69,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// `next_id` are never reused, so no further offsets are stored for such deleted groups. The
     /// change becomes durable within a second.
     pub fn keep_groups(&self, existing_ids: &Arc<[u32]>, next_id: u32) {
-        if self.inner.consumer_offsets.retain_groups_and_check_changed(existing_ids, next_id) {
+        let change = self.inner.consumer_offsets.retain_groups(existing_ids, next_id);
+        if change == OffsetsChange::Changed {
             self.inner.store_offsets_soon();
         }
     }
