@@ -124,8 +124,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Returns `query` with a `From::Last` start replaced by an offset, which does not move with the end
     /// of the log.
     fn resolve_start_from_end(&self, reader: ReaderKind, query: PollQuery) -> PollQuery {
-        match (query.from, self.view.readable_start_and_end_offsets(reader)) {
-            (From::Last(count), Ok((_, end))) => {
+        match (query.from, self.view.readable_offsets(reader)) {
+            (From::Last(count), Ok(Range { end, .. })) => {
                 PollQuery { from: From::Offset(end.saturating_sub(count.into())), ..query }
             }
             _ => query,
@@ -156,7 +156,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     async fn poll_once(self: &Rc<Self>, reader: ReaderKind, query: PollQuery) -> PollResult<P> {
         let mut query = self.resolve_start_from_consumer_offset(query)?;
         loop {
-            let (start, end) = self.view.readable_start_and_end_offsets(reader)?;
+            let Range { start, end } = self.view.readable_offsets(reader)?;
             let versions = self.eviction_and_repair_counters();
             // The error handling is boxed, and awaited after the result is dropped, so that a
             // poll's future stays small.
@@ -169,7 +169,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 if self.is_replaced_by_new_instance.get() {
                     // Fail if this partition was closed during the read, because its files may
                     // already hold the batches of the instance that replaced it.
-                    self.view.readable_start_and_end_offsets(reader)?;
+                    self.view.readable_offsets(reader)?;
                 }
                 if self.files.segment_replacement_count.get() != versions.1 {
                     // The poll may have cached a file that a repair has replaced meanwhile.
@@ -222,8 +222,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         // meanwhile.
         let has_changed = || {
             self.view
-                .readable_start_and_end_offsets(reader)
-                .map(|(first, _)| first > start || self.eviction_and_repair_counters() != versions)
+                .readable_offsets(reader)
+                .map(|now| now.start > start || self.eviction_and_repair_counters() != versions)
         };
         let (wanted, repairer) = (query.from.resolve_start_offset(start, end), self.repairer());
         if reader != ReaderKind::Replicator

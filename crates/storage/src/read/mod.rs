@@ -162,7 +162,7 @@ pub(crate) fn poll_memory<P: Platform>(
     query: PollQuery,
     reader: ReaderKind,
 ) -> Option<Polled<BytesOf<P>>> {
-    let (start, end) = view.readable_start_and_end_offsets(reader).ok()?;
+    let Range { start, end } = view.readable_offsets(reader).ok()?;
     let from = query.from.resolve_start_offset(start, end)?;
     let is_in_memory = matches!(
         poll_source_for_offset(view, from, end),

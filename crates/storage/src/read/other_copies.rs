@@ -1,6 +1,8 @@
 //! Reads that bypass the local files. They use the bucket's copy, or batches fetched from another
 //! source.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use corelog_format::BatchHeader;
 use corelog_io::Platform;
@@ -24,14 +26,17 @@ pub(crate) async fn read_batches_from_bucket<P: Platform>(
     Ok(selection.finish().pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>().concat().into())
 }
 
-/// Serves a poll from offset `from` out of verified, consecutive `batches`. The log ends at `end`.
+/// Serves a poll out of verified, consecutive `batches`. `offsets` reach from the poll's start to
+/// the end of the log.
 pub(crate) fn serve_from_fetched_batches<P: Platform>(
     view: &LogView<P>,
     batches: &[(BatchHeader, Bytes)],
-    (query, reader): (PollQuery, ReaderKind),
-    (from, end): (u64, u64),
+    query: PollQuery,
+    reader: ReaderKind,
+    offsets: Range<u64>,
 ) -> Result<Polled<BytesOf<P>>, PollError> {
-    let mut selection = PollSelection::new(from, end, query.max_messages, query.max_bytes);
+    let mut selection =
+        PollSelection::new(offsets.start, offsets.end, query.max_messages, query.max_bytes);
     selection.keeps_batches_whole = reader == ReaderKind::Replicator;
     selection.batch_bytes_max = reader.batch_bytes_max();
     for (header, batch) in batches {

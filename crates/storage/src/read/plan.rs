@@ -261,20 +261,21 @@ pub(crate) fn largest_window_within_demand(
 }
 
 /// Returns the next window to read ahead for a reader at `position`, after the windows that are
-/// already cached. `cached_at(position)` returns the end of the cached window with a batch at
-/// `position`, and whether it ends at a batch boundary.
+/// already cached. `cached_at(position)` returns the cached window with a batch at `position`.
 pub(crate) fn next_read_ahead(
     index: &SparseIndex,
     end: u64,
     position: u64,
     window_limits: WindowLimits,
-    mut cached_at: impl FnMut(u64) -> Option<(u64, bool)>,
+    mut cached_at: impl FnMut(u64) -> Option<WindowBounds>,
 ) -> Option<WindowBounds> {
     let horizon = position.saturating_add(window_limits.read_ahead_bytes).min(end);
     let mut at = position;
     while at < horizon {
         match cached_at(at) {
-            Some((to, true)) if to > at => at = to,
+            Some(cached) if cached.ends_at_batch_boundary && cached.end_position > at => {
+                at = cached.end_position
+            }
             Some(_) => return None,
             None => {
                 let wanted = index

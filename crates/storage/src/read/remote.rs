@@ -35,6 +35,21 @@ const SEQUENTIAL_READER_THRESHOLD_BYTES: u64 = 32 << 20;
 /// How long to wait after [`CacheMiss::RetryLater`].
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
+/// What a poll does if the data that it needs is not in the cache.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum OnMiss {
+    Wait,
+    /// Fail with [`PollError::Fetching`].
+    Fail,
+}
+
+/// The half of a fetched range in which a selection has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ReachedHalf {
+    First,
+    Second,
+}
+
 /// Serves batches from one fetched range of an object, starting at the selection's next offset.
 /// That offset is below `first`, the first local segment.
 pub(super) async fn serve_from_bucket<P: Platform>(
@@ -68,19 +83,22 @@ pub(super) async fn serve_from_bucket<P: Platform>(
         }
     };
     let reader = RemoteSegmentReader::new(view, remote, segment)?;
-    let (tier, may_wait) =
-        (reader.tier, max_bytes - selection.bytes_left() < ENOUGH_BYTES_TO_REPLY_EARLY);
+    let tier = reader.tier;
+    let on_miss = match max_bytes - selection.bytes_left() < ENOUGH_BYTES_TO_REPLY_EARLY {
+        true => OnMiss::Wait,
+        false => OnMiss::Fail,
+    };
     let attempt = || {
         let entry = tier.get_or_fetch_range(reader.object, offset, FetchReason::Poll)?;
-        let served = select_and_check_past_midpoint(
+        let served = select_fetched(
             view,
             tier,
             tier.cached_batches(&entry)?,
             entry.bytes_read_sequentially_before >= SEQUENTIAL_READER_THRESHOLD_BYTES,
             selection,
         );
-        let Ok(is_past_half) = served else { return Ok(served.map(drop)) };
-        if is_past_half || entry.bytes_read_sequentially_before > 0 {
+        let Ok(reached) = served else { return Ok(served.map(drop)) };
+        if reached == ReachedHalf::Second || entry.bytes_read_sequentially_before > 0 {
             tier.read_ahead(&entry, |offset| {
                 let segment =
                     *remote.manifest.borrow().holding(offset).filter(|_| offset < first)?;
@@ -92,22 +110,21 @@ pub(super) async fn serve_from_bucket<P: Platform>(
         }
         Ok(Ok(()))
     };
-    reader.retry_read_and_confirm_loss(may_wait, attempt).await?;
+    reader.retry_read_and_confirm_loss(on_miss, attempt).await?;
     if !selection.is_done() {
         tier.platform.spawn().yield_now().await;
     }
     Ok(())
 }
 
-/// Adds consecutive batches to the selection. Returns whether it reached the second half of
-/// `batches`.
-fn select_and_check_past_midpoint<P: Platform>(
+/// Adds consecutive batches to the selection.
+fn select_fetched<P: Platform>(
     view: &LogView<P>,
     tier: &Tier<P>,
     batches: &FetchedBatches,
     is_sequential_reader: bool,
     selection: &mut PollSelection<BytesOf<P>>,
-) -> Result<bool, Lost> {
+) -> Result<ReachedHalf, Lost> {
     let FetchedBatches { bytes, locations, damaged_ranges: lost } = batches;
     if let Some(lost) = lost.iter().find(|lost| lost.offsets.contains(&selection.next_offset())) {
         return Err(lost.clone());
@@ -145,9 +162,9 @@ fn select_and_check_past_midpoint<P: Platform>(
             BatchDecision::Skip | BatchDecision::Stop => break,
         }
     }
-    let is_past_half = run.end >= bytes.len() / 2;
+    let reached = if run.end >= bytes.len() / 2 { ReachedHalf::Second } else { ReachedHalf::First };
     add(selection, run);
-    Ok(is_past_half)
+    Ok(reached)
 }
 
 /// Returns the offset of the first batch at or after `time`, among the published segments that end
@@ -172,7 +189,7 @@ pub(crate) async fn offset_at_time_in_bucket<P: Platform>(
                 older.filter(|_| !segment.time_goes_back).map_or(segment.base, |e| e.base_offset)
             })
         };
-        offset = reader.retry_until_timeout(true, older).await?;
+        offset = reader.retry_until_timeout(OnMiss::Wait, older).await?;
         let (searched, below) = remote.time_search_target_and_resume_offset.get();
         if searched == time {
             offset = offset.max(below);
@@ -189,7 +206,7 @@ pub(crate) async fn offset_at_time_in_bucket<P: Platform>(
                 entry.mark_consumed();
                 Ok(lost.iter().find(hides).cloned().map_or(Ok((found, entry.end_offset)), Err))
             };
-            match reader.retry_read_and_confirm_loss(true, attempt).await? {
+            match reader.retry_read_and_confirm_loss(OnMiss::Wait, attempt).await? {
                 (Some(found), _) => return Ok(Some(found)),
                 (None, end) => offset = end,
             }
@@ -216,7 +233,7 @@ async fn wait_for_manifest<P: Platform>(
 ) -> Result<(), PollError> {
     let reader = RemoteSegmentReader::new(view, remote, RemoteSegment::default())?;
     let attempt = || is_read().then_some(()).ok_or(CacheMiss::RetryLater);
-    match reader.retry_until_timeout(true, attempt).await {
+    match reader.retry_until_timeout(OnMiss::Wait, attempt).await {
         Err(PollError::Fetching) if !reader.tier.config.read_timeout.is_zero() => {
             let why = "the local copy of this manifest is outdated, and the bucket's has not been read yet";
             Err(reader.fetch_error(&manifest_key(view.location.incarnation), io::Error::other(why)))
@@ -266,7 +283,7 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
     /// Like [`RemoteSegmentReader::retry_until_timeout`], for an `attempt` that may find damage.
     async fn retry_read_and_confirm_loss<T>(
         &self,
-        may_wait: bool,
+        on_miss: OnMiss,
         mut attempt: impl FnMut() -> Result<Result<T, Lost>, CacheMiss>,
     ) -> Result<T, PollError> {
         let confirmed = || match attempt()? {
@@ -277,7 +294,7 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
             }
             result => Ok(result),
         };
-        self.retry_until_timeout(may_wait, confirmed)
+        self.retry_until_timeout(on_miss, confirmed)
             .await?
             .map_err(|lost| self.report_corruption(&lost))
     }
@@ -285,18 +302,18 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
     /// Repeats `attempt` whenever the data that it needs may have arrived, until the read timeout.
     async fn retry_until_timeout<T>(
         &self,
-        may_wait: bool,
+        on_miss: OnMiss,
         mut attempt: impl FnMut() -> Result<T, CacheMiss>,
     ) -> Result<T, PollError> {
         let mut done = None;
         let mut attempt = || attempt().map(|result| done = Some(result));
-        self.retry_until_success(may_wait, &mut attempt).await?;
+        self.retry_until_success(on_miss, &mut attempt).await?;
         Ok(done.expect("an attempt has succeeded"))
     }
 
     async fn retry_until_success(
         &self,
-        may_wait: bool,
+        on_miss: OnMiss,
         attempt: &mut dyn FnMut() -> Result<(), CacheMiss>,
     ) -> Result<(), PollError> {
         let (tier, clock) = (self.tier, self.tier.platform.clock());
@@ -341,7 +358,7 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
                 return Err(self.unavailable_error(io::ErrorKind::TimedOut.into()));
             }
             if has_timed_out
-                || !may_wait
+                || on_miss == OnMiss::Fail
                 || timeout.is_zero()
                 || tier.stats().waiting_polls >= WAITING_POLLS_MAX
             {

@@ -333,11 +333,11 @@ impl<P: Platform> SegmentSource<P> {
         }
         // The current window may not be in the cache, so it is not looked up there.
         let cached_at = |at| match at < window.bounds.end_position {
-            true => Some((window.bounds.end_position, true)),
+            true => Some(window.bounds),
             false => {
                 let window =
                     self.view.partition_resources.cached_window(self.segment_base_offset, at)?;
-                Some((window.bounds.end_position, window.bounds.ends_at_batch_boundary))
+                Some(window.bounds)
             }
         };
         let next = || {

@@ -100,8 +100,8 @@ pub(super) async fn find_in_non_foreign_batches<P: Platform>(
     let (mut low, mut high) = (foreign.min(1), segments.len());
     while low < high {
         let middle = low + (high - low) / 2;
-        match boxed(first_readable_segment_and_time(view, &segments[middle..high])).await? {
-            Some((at, first)) if first < time => low = middle + at + 1,
+        match boxed(first_readable_segment(view, &segments[middle..high])).await? {
+            Some(found) if found.first_timestamp < time => low = middle + found.index + 1,
             _ => high = middle,
         }
     }
@@ -150,12 +150,18 @@ fn scan_start_in_non_foreign_batches<P: Platform>(
     older.or_else(after_foreign).unwrap_or(source.segment_start())
 }
 
-/// Returns the index in `segments` of the first segment whose first batch is readable, and that
-/// batch's timestamp. Returns `None` if there is no such segment.
-async fn first_readable_segment_and_time<P: Platform>(
+/// A segment whose first batch is readable.
+struct ReadableSegment {
+    /// Its index among the segments that were searched.
+    index: usize,
+    first_timestamp: u64,
+}
+
+/// Returns the first of `segments` whose first batch is readable.
+async fn first_readable_segment<P: Platform>(
     view: &Rc<LogView<P>>,
     segments: &[u64],
-) -> Result<Option<(usize, u64)>, PollError> {
+) -> Result<Option<ReadableSegment>, PollError> {
     for (at, segment) in segments.iter().enumerate() {
         let source = match SegmentSource::open(view, *segment).await {
             // Skip a missing file. The caller gets the error later if that file may hold the batch.
@@ -168,7 +174,12 @@ async fn first_readable_segment_and_time<P: Platform>(
         let origin = source.segment_start();
         let mut cursor = Cursor::new(source, origin);
         match cursor.next(&ONE_BATCH).await {
-            Ok(found) => return Ok(found.map(|batch| (at, batch.header.base_timestamp))),
+            Ok(found) => {
+                return Ok(found.map(|batch| ReadableSegment {
+                    index: at,
+                    first_timestamp: batch.header.base_timestamp,
+                }));
+            }
             Err(fault) if fault.affects_only_requested_bytes() => view.suspect_segment(*segment),
             Err(fault) => return Err(error_with_resume_offset(&cursor, fault).await),
         }

@@ -108,11 +108,8 @@ pub(crate) struct LogView<P: Platform> {
 }
 
 impl<P: Platform> LogView<P> {
-    /// Returns the first offset that `reader` may read, and the offset after the last.
-    pub(crate) fn readable_start_and_end_offsets(
-        &self,
-        reader: ReaderKind,
-    ) -> Result<(u64, u64), PollError> {
+    /// Returns the offsets that `reader` may read.
+    pub(crate) fn readable_offsets(&self, reader: ReaderKind) -> Result<Range<u64>, PollError> {
         let extent = self.writer_view.extent();
         if !self.status.allows(Operation::Poll) {
             return Err(PollError::Closed);
@@ -121,9 +118,9 @@ impl<P: Platform> LogView<P> {
             self.readable_end(extent).min(self.first_hidden_offset(reader, extent.start_offset));
         Ok(match reader {
             ReaderKind::Consumer | ReaderKind::ConsumerWithBatchSizeLimit(_) => {
-                (extent.start_offset.max(self.visible_start.get().min(end)), end)
+                extent.start_offset.max(self.visible_start.get().min(end))..end
             }
-            ReaderKind::Replicator => (extent.start_offset, end),
+            ReaderKind::Replicator => extent.start_offset..end,
         })
     }
 

@@ -197,9 +197,7 @@ impl<P: Platform> UploadRound<'_, P> {
         );
         // Include batches that are not visible to polls yet. After a restart, the replication layer
         // reads from the log before it makes its batches visible again.
-        let (_, end) = log
-            .readable_start_and_end_offsets(ReaderKind::Replicator)
-            .map_err(|_| TierError::Closed)?;
+        let end = log.readable_offsets(ReaderKind::Replicator).map_err(|_| TierError::Closed)?.end;
         if stored.end() > end {
             return Err(behind);
         }

@@ -228,9 +228,8 @@ impl<P: Platform> UploadRound<'_, P> {
         offset: u64,
     ) -> Result<Result<Batches, u64>, TierError> {
         let view = &self.log.view;
-        let (start, end) = view
-            .readable_start_and_end_offsets(ReaderKind::Replicator)
-            .map_err(|_| TierError::Closed)?;
+        let Range { start, end } =
+            view.readable_offsets(ReaderKind::Replicator).map_err(|_| TierError::Closed)?;
         let first = view.segments.borrow().first_base_offset().max(start);
         if !(first..end).contains(&offset) {
             return Ok(Err(if offset < first { first } else { u64::MAX }));

@@ -69,9 +69,13 @@ impl<P: Platform> Repairer<P> {
                 gap.restrict_to_bucket_or_peers(true);
             }
             match (boxed(gap.fetch(offset)).await, error) {
-                (Ok(batches), _) => {
-                    Some(read::serve_from_fetched_batches(log, &batches, poll, (offset, end)))
-                }
+                (Ok(batches), _) => Some(read::serve_from_fetched_batches(
+                    log,
+                    &batches,
+                    poll.0,
+                    poll.1,
+                    offset..end,
+                )),
                 // Return the source's error instead of the file's, because an unavailable source
                 // may recover, unlike a missing file.
                 (Err(SourceError::Unavailable(why)), PollError::Io(file)) if !is_accepted => {

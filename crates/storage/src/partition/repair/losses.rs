@@ -92,10 +92,8 @@ impl<P: Platform> Repairer<P> {
         self: &Rc<Self>,
         query: LossQuery,
     ) -> Result<Vec<LostRange>, LogError> {
-        let (start, end) = self
-            .log
-            .readable_start_and_end_offsets(ReaderKind::Consumer)
-            .map_err(|_| AppendError::Closed)?;
+        let Range { start, end } =
+            self.log.readable_offsets(ReaderKind::Consumer).map_err(|_| AppendError::Closed)?;
         let bare = |offsets| LostRange { offsets, ..LostRange::default() };
         let accepted = || self.log.accepted_losses.offset_ranges().into_iter().map(bare).collect();
         let (wanted, accepts) = match &query {

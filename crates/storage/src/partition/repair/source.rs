@@ -264,7 +264,7 @@ pub(in crate::partition) async fn local_batch_header<P: Platform>(
     log: &LogFiles<P>,
     offset: u64,
 ) -> Option<BatchHeader> {
-    let (start, end) = log.readable_start_and_end_offsets(ReaderKind::Consumer).ok()?;
+    let Range { start, end } = log.readable_offsets(ReaderKind::Consumer).ok()?;
     (start.max(log.segments.borrow().first_base_offset())..end).contains(&offset).then_some(())?;
     let query = PollQuery::new(From::Offset(offset), 1, 1);
     let polled =

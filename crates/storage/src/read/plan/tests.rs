@@ -165,7 +165,11 @@ fn read_ahead_skips_windows_that_are_already_cached() {
     let next = |position, ahead, until, end, cached: &[(u64, u64, bool)]| {
         let cached = |at| {
             let found = cached.iter().find(|(from, to, _)| (*from..*to).contains(&at));
-            found.map(|(_, to, whole)| (*to, *whole))
+            found.map(|&(start_position, end_position, ends_at_batch_boundary)| WindowBounds {
+                start_position,
+                end_position,
+                ends_at_batch_boundary,
+            })
         };
         let bounds = next_read_ahead(
             &index,
