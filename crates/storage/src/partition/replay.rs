@@ -18,7 +18,7 @@ use crate::journal::backlog::BacklogEntry;
 use crate::journal::{BatchesToReplay, Journal, JournaledOffsets};
 use crate::recover::plan::closed_log_change::ClosedLogChange;
 use crate::recover::plan::replay::{ConsecutiveBatches, ReplayPlan};
-use crate::recover::{OpenDamage, OpenReport, apply_change, quarantine_batches};
+use crate::recover::{OpenDamage, OpenReport, OpenedLog, apply_change, quarantine_batches};
 use crate::resources::Shared;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
@@ -65,11 +65,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 journal.replayed_journal_salt(location.incarnation),
                 &start.opened.dir_metadata.tears,
             );
-            let marks = (start.opened.end, start.opened.unsynced_from);
+            let OpenedLog { end, unsynced_from, .. } = start.opened;
             let superseded = entries.split_off(
                 entries.len() - start.opened.dir_metadata.superseded_journal_batch_count,
             );
-            let mut plan = ReplayPlan::new(entries, marks, is_damaged, salt, tears);
+            let mut plan = ReplayPlan::new(entries, end, unsynced_from, is_damaged, salt, tears);
             plan.batches_not_to_replay
                 .extend(superseded.into_iter().filter(|entry| !entry.bytes.is_empty()));
             boxed(Self::replay(shared, journal, location, config, start, plan, &mut report)).await?

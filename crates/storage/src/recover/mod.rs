@@ -30,7 +30,7 @@ use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
 use self::decision_table::RecoveryAction;
-use self::execute::StepExecutor;
+use self::execute::{ActiveSegment, StepExecutor};
 use self::plan::closed_log_change::ClosedLogChange;
 use self::plan::{DiskWritability, RecoveryContext};
 use self::step::RecoveryStep;
@@ -182,7 +182,8 @@ async fn run_recovery_round<P: Platform>(
         plan::tail::plan_log_creation(&survey, executor.report)
     } else {
         let (walked, file) = boxed(walk::walk_tail(dir, context, &survey)).await?;
-        executor.active_segment_base_and_file = file.map(|file| (walked.intact_end.segment, file));
+        executor.active_segment =
+            file.map(|file| ActiveSegment { base_offset: walked.intact_end.segment, file });
         executor.report.bytes_read += walked.bytes_read;
         if let Some(steps) = plan::tail::plan_restore_from_journal(context, &walked) {
             if is_read_only {
@@ -224,7 +225,7 @@ async fn run_recovery_round<P: Platform>(
         segment_base_offsets: outcome.segment_base_offsets,
         end: outcome.bounds.durable_mark,
         active_index: continued.index,
-        active_file: executor.active_segment_base_and_file.take().map(|(_, file)| file),
+        active_file: executor.active_segment.take().map(|active| active.file),
         partial_last_block: continued.partial_last_block,
         manifest: executor.manifest.take().unwrap_or(ManifestState::new(outcome.bounds)),
         dir_metadata: survey.dir_metadata,

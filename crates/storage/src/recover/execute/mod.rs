@@ -20,13 +20,18 @@ use crate::resources::FileOf;
 use crate::resources::scheduler::close_if_last_reference;
 use crate::segment::index;
 
+/// The active segment and its locked file.
+pub(super) struct ActiveSegment<F> {
+    pub(super) base_offset: u64,
+    pub(super) file: Rc<F>,
+}
+
 pub(super) struct StepExecutor<'a, P: Platform> {
     pub(super) dir: &'a PartitionDir<P>,
     config: &'a LogConfig,
     /// `None` until the log has a manifest.
     pub(super) manifest: Option<ManifestState>,
-    /// The active segment and its locked file.
-    pub(super) active_segment_base_and_file: Option<(u64, Rc<FileOf<P>>)>,
+    pub(super) active_segment: Option<ActiveSegment<FileOf<P>>>,
     /// The error of a failed [`RecoveryStep::CommitMarkPastDamage`].
     pub(super) manifest_commit_error: Option<IoError>,
     pub(super) report: &'a mut OpenReport,
@@ -43,7 +48,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             dir,
             config,
             manifest,
-            active_segment_base_and_file: None,
+            active_segment: None,
             manifest_commit_error: None,
             report,
         }
@@ -81,8 +86,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 log_end_offset: offset,
                 byte_range: range,
             } => {
-                let tail =
-                    self.active_segment_base_and_file.as_ref().map(|(_, file)| (&**file, range));
+                let tail = self.active_segment.as_ref().map(|active| (&*active.file, range));
                 self.report.altered = Some(boxed(dir.quarantine_altered_tail(offset, tail)).await?);
             }
             RecoveryStep::QuarantineRange { segment, file_stem: stem, byte_range: range } => {
@@ -143,16 +147,16 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 }
             }
             RecoveryStep::RestoreFromJournal { position, bytes, file_len: len } => {
-                let (segment, file) = self.active_segment_base_and_file();
+                let ActiveSegment { base_offset: segment, file } = self.active_segment();
                 SegmentRewriter::new(dir, segment, file).overwrite(position, &bytes, len).await?;
             }
             RecoveryStep::BreakHardLink(len) => {
-                let (segment, file) = self.active_segment_base_and_file();
+                let ActiveSegment { base_offset: segment, file } = self.active_segment();
                 boxed(self.replace_by_copy(segment, &file, len)).await?;
                 self.open_as_active(segment).await?;
             }
             RecoveryStep::SetActiveSegmentLen(len) => {
-                set_len_and_sync(&*self.active_segment_base_and_file().1, len).await?
+                set_len_and_sync(&*self.active_segment().file, len).await?
             }
             RecoveryStep::ReleasePreallocatedSpace { segment, len } => {
                 let file = dir.open_and_lock_segment(segment, Durability::Unsynced).await?;
@@ -198,31 +202,30 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
         self.manifest.as_mut().expect("this step is planned only if a manifest exists")
     }
 
-    fn active_segment_base_and_file(&self) -> (u64, Rc<FileOf<P>>) {
-        self.active_segment_base_and_file
-            .clone()
-            .expect("this step is planned only if the segment file exists")
+    fn active_segment(&self) -> ActiveSegment<FileOf<P>> {
+        let active = self
+            .active_segment
+            .as_ref()
+            .expect("this step is planned only if the segment file exists");
+        ActiveSegment { base_offset: active.base_offset, file: Rc::clone(&active.file) }
     }
 
     async fn open_as_active(&mut self, segment: u64) -> Result<(), IoError> {
         let writes = Durability::synced_if(self.config.enforce_fsync);
         let file = self.dir.open_and_lock_segment(segment, writes).await?;
-        self.active_segment_base_and_file = Some((segment, Rc::new(file)));
+        self.active_segment = Some(ActiveSegment { base_offset: segment, file: Rc::new(file) });
         Ok(())
     }
 
     async fn close_active(&mut self) -> Result<(), IoError> {
-        close_if_last_reference(self.active_segment_base_and_file.take().map(|(_, file)| file))
-            .await
+        close_if_last_reference(self.active_segment.take().map(|active| active.file)).await
     }
 
     /// Returns the active file if it is `segment`, and otherwise opens `segment` without locking
     /// it.
     async fn segment_file(&self, segment: u64) -> Result<Rc<FileOf<P>>, IoError> {
-        if let Some((_, file)) =
-            self.active_segment_base_and_file.clone().filter(|(active, _)| *active == segment)
-        {
-            return Ok(file);
+        if let Some(active) = self.active_segment.as_ref().filter(|it| it.base_offset == segment) {
+            return Ok(Rc::clone(&active.file));
         }
         let path = self.dir.path(&segment_file_name(segment));
         self.dir.shared.open_file(&path, Open { write: true, ..Open::default() }).await.map(Rc::new)
@@ -235,7 +238,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
         let file = created.map_err(
             |(CreateSegmentError::Retryable(error) | CreateSegmentError::Fatal(error))| error,
         )?;
-        self.active_segment_base_and_file = Some((segment, Rc::new(file)));
+        self.active_segment = Some(ActiveSegment { base_offset: segment, file: Rc::new(file) });
         Ok(())
     }
 

@@ -131,7 +131,8 @@ impl ReplayPlan {
     /// identifies the previous run's journal, if `entries` come from it.
     pub(crate) fn new(
         mut entries: Vec<BacklogEntry>,
-        (end, unsynced_from): (Mark, Option<Mark>),
+        end: Mark,
+        unsynced_from: Option<Mark>,
         is_damaged: bool,
         salt: Option<u64>,
         tears: &[JournalTear],

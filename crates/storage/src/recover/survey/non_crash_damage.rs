@@ -55,7 +55,7 @@ pub(super) async fn find_non_crash_damage<F: File>(
         // An `enforce_fsync` topic allocates file space durably before it writes, so a crash cannot
         // leave the file too short.
         let may_be_short = is_aligned && !config.enforce_fsync;
-        if !is_torn(bytes, (location.partition_id, walked.intact_end), stored, may_be_short) {
+        if !is_torn(bytes, location.partition_id, walked.intact_end, stored, may_be_short) {
             return Ok(Some(NonCrashDamage::CorruptBatch));
         }
     }

@@ -56,7 +56,8 @@ impl ZeroedSectors {
 /// batch.
 pub(super) fn is_torn(
     mut bytes: Vec<u8>,
-    (partition_id, end): (u32, Mark),
+    partition_id: u32,
+    end: Mark,
     stored: u64,
     may_be_short: bool,
 ) -> bool {

@@ -30,6 +30,19 @@ use crate::segment::scanner::{BatchWalker, Damage, ReadFault, scan_expectation_f
 /// Bytes read at once.
 const READ_CHUNK_BYTES: usize = 1 << 20;
 
+/// Where a walk has stopped, relative to the durable mark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum StopSide {
+    BelowMark,
+    AtOrAboveMark,
+}
+
+impl StopSide {
+    fn below_if(is_below_mark: bool) -> Self {
+        if is_below_mark { StopSide::BelowMark } else { StopSide::AtOrAboveMark }
+    }
+}
+
 /// The findings of a walk over the log's tail.
 #[derive(Default)]
 pub(crate) struct TailWalkResult {
@@ -108,7 +121,7 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
                         .await?
                 }
             }));
-            boxed(walked.walk_segment(dir, config, survey, (segment, locked))).await?;
+            boxed(walked.walk_segment(dir, config, survey, segment, locked)).await?;
         } else {
             let later = dir.open(&survey.file_name(segment)).await?;
             walked.later_files.push(
@@ -325,7 +338,8 @@ impl TailWalkResult {
         dir: &DirReader<'_, P>,
         config: &LogConfig,
         survey: &DirSurvey,
-        (segment, file): (u64, &Rc<FileOf<P>>),
+        segment: u64,
+        file: &Rc<FileOf<P>>,
     ) -> Result<(), IoError> {
         self.file_len = file.len().await?;
         self.index = dir.load_index(segment, config.index_step).await;
@@ -347,7 +361,7 @@ impl TailWalkResult {
             if durable_to > 0 { 0 } else { self.intact_end.last_timestamp },
         );
         let mut entries_to_drop = 1;
-        let is_below_mark = loop {
+        let side = loop {
             let entry =
                 self.index.entry_at_or_below_position(trusted).filter(|entry| entry.position > 0);
             let from = entry.map_or(origin, |it| Mark {
@@ -372,17 +386,17 @@ impl TailWalkResult {
                 READ_CHUNK_BYTES,
             );
             self.intact_end = from;
-            let is_below_mark = boxed(self.walk_batches(&mut walker, config, mark)).await?;
+            let side = boxed(self.walk_batches(&mut walker, config, mark)).await?;
             self.bytes_read += walker.bytes_read;
             if entry.is_none() || self.intact_end.position > from.position {
-                break is_below_mark;
+                break side;
             }
             // The index entry is wrong or its batch is damaged, so retry from an earlier entry.
             // Doubling the step bounds the cost if the whole index is wrong.
             self.index.remove_last(entries_to_drop);
             entries_to_drop *= 2;
         };
-        if is_below_mark && survey.bounds.is_some() {
+        if side == StopSide::BelowMark && survey.bounds.is_some() {
             self.stop_position = StopPosition::BelowMark;
         }
         if may_be_unsynced && self.intact_end.position > durable_to {
@@ -398,23 +412,22 @@ impl TailWalkResult {
         Ok(())
     }
 
-    /// Advances `end` over the walker's batches and records why the walk stops. Returns true if it
-    /// stops below the mark.
+    /// Advances `end` over the walker's batches and records why the walk stops.
     async fn walk_batches<F: File>(
         &mut self,
         walker: &mut BatchWalker<F>,
         config: &LogConfig,
         mark: Option<Mark>,
-    ) -> Result<bool, IoError> {
+    ) -> Result<StopSide, IoError> {
         let durable_to = mark.map_or(0, |mark| mark.position);
         (self.stop_reason, self.format_error) = (WalkStopReason::EndOfBatches, None);
         let (why, is_below_mark) = loop {
             let found = match walker.next().await {
                 Ok(Some(found)) => found,
-                Ok(None) => return Ok(false),
+                Ok(None) => return Ok(StopSide::AtOrAboveMark),
                 Err(ReadFault::Io(error)) if error.is_unreadable() => {
                     self.stop_reason = WalkStopReason::Unreadable;
-                    return Ok(self.intact_end.position < durable_to);
+                    return Ok(StopSide::below_if(self.intact_end.position < durable_to));
                 }
                 Err(ReadFault::Io(error)) => return Err(error),
                 Err(ReadFault::Damage(Damage {
@@ -467,7 +480,7 @@ impl TailWalkResult {
             }
             _ => WalkStopReason::Damage,
         };
-        Ok(is_below_mark)
+        Ok(StopSide::below_if(is_below_mark))
     }
 
     /// Searches the rest of `file` to find which offsets it may hold.
