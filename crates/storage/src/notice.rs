@@ -143,6 +143,13 @@ pub enum Notice<'a> {
     FilesReturned,
 }
 
+/// Whether an event that may repeat should be reported this time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reporting {
+    Due,
+    NotDue,
+}
+
 /// Receives a partition's events. It is called synchronously on the partition's thread, while none
 /// of the partition's state is borrowed. It must not panic, because a partition that panics reports
 /// its poisoning during unwinding.

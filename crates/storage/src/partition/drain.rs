@@ -32,6 +32,14 @@ const DRAIN_THRESHOLD_BACKLOG_BYTES: usize = 1 << 20;
 /// failure.
 const MIN_AND_MAX_RETRY_DELAY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
 
+/// The rest of a replay, for a partition that is being opened.
+pub(super) struct PendingReplay {
+    /// The journaled batches that follow the batches in the segments.
+    pub(super) entries: Vec<BacklogEntry>,
+    /// The offset at which the whole replay ends.
+    pub(super) end_offset: u64,
+}
+
 /// A partition's handle to the journal, with its backlog and the state of its drains.
 pub(super) struct JournalLink<P: Platform> {
     pub(super) journal: Journal<P>,
@@ -50,14 +58,12 @@ pub(super) struct JournalLink<P: Platform> {
 }
 
 impl<P: Platform> JournalLink<P> {
-    /// Creates the link. `replay` holds the journaled batches that follow the batches in the
-    /// segments, and the offset at which the whole replay ends.
     pub(super) fn new(
         journal: Journal<P>,
         incarnation: u64,
-        replay: Option<(Vec<BacklogEntry>, u64)>,
+        replay: Option<PendingReplay>,
     ) -> Self {
-        let (entries, replay_end) = replay.unzip();
+        let (entries, replay_end) = replay.map(|it| (it.entries, it.end_offset)).unzip();
         JournalLink {
             journal,
             backlog: Rc::new(RefCell::new(Backlog::new(entries.unwrap_or_default()))),

@@ -12,6 +12,7 @@ use corelog_format::Mark;
 use corelog_io::task::{boxed, then};
 use corelog_io::{Clock, Disk, Platform};
 
+use super::files::PollDamage;
 use super::repair::local_batch_header;
 use super::{Inner, Partition};
 use crate::appender::Appender;
@@ -248,14 +249,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             boxed(repairer.lower_resume_offset_using_other_copies(wanted, reader, &mut error))
                 .await;
         }
-        let damage = self.files.damaged_segment_and_resume_offset(&error);
+        let damage = self.files.damage_reported_by(&error);
         if damage.is_some() {
             repairer.wait_until_damage_markers_stored().await;
         }
         if has_changed()? {
             return Ok(ControlFlow::Continue(query.from));
         }
-        let Some((segment, resume)) = damage else { return Err(error) };
+        let Some(PollDamage { segment, resume_offset: resume }) = damage else { return Err(error) };
         let rule = match self.policy.get().on_gap {
             // For replication, a sealed file that has vanished is a hole like an empty one, unless
             // the whole directory is gone.

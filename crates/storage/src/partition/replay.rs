@@ -5,7 +5,7 @@ use corelog_format::tier::Fork;
 use corelog_io::task::boxed;
 use corelog_io::{IoError, Platform};
 
-use super::drain::{JournalLink, drain};
+use super::drain::{JournalLink, PendingReplay, drain};
 use super::{Partition, StateAfterRecovery, recover};
 use crate::batch::{Ack, Answer};
 use crate::canary::{self, Canary};
@@ -161,8 +161,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 // batches above the segment's durable mark from the backlog.
                 entries.splice(..0, std::mem::take(&mut unsynced_copies));
             }
+            let replay = Some(PendingReplay { entries, end_offset: end });
             let journal_link =
-                Some(JournalLink::new(journal.clone(), location.incarnation, Some((entries, end))));
+                Some(JournalLink::new(journal.clone(), location.incarnation, replay));
             let begin = StateAfterRecovery {
                 opened,
                 journal_link,

@@ -15,7 +15,7 @@ use crate::config::LogConfig;
 use crate::consumer_key::ConsumerKey;
 use crate::coordinator::{Deletion, PlannedStart};
 use crate::error::TrimError;
-use crate::notice::Notice;
+use crate::notice::{Notice, Reporting};
 use crate::policy::{Policy, RetentionHold};
 use crate::read::max_foreign_timestamp;
 use crate::retention_wait::RetentionWait;
@@ -55,8 +55,8 @@ struct ExpiredSegments {
 }
 
 impl RetentionBlocker {
-    /// Records that a consumer blocks retention. Returns whether that should be reported now.
-    fn record_blocker_and_check_report_due(&self, hold: RetentionHold, now_us: u64) -> bool {
+    /// Records that a consumer blocks retention.
+    fn record_blocker(&self, hold: RetentionHold, now_us: u64) -> Reporting {
         self.blocking_consumer.set(Some(hold));
         let is_due =
             self.last_reported_consumer_and_time_us.get().is_none_or(|(consumer, at_us)| {
@@ -65,8 +65,22 @@ impl RetentionBlocker {
             });
         if is_due {
             self.last_reported_consumer_and_time_us.set(Some((hold.consumer, now_us)));
+            return Reporting::Due;
         }
-        is_due
+        Reporting::NotDue
+    }
+}
+
+/// What a deletion does with messages that a consumer has not read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum UnreadMessages {
+    Spare,
+    Delete,
+}
+
+impl UnreadMessages {
+    fn under(policy: Policy) -> Self {
+        if policy.ignore_consumers { UnreadMessages::Delete } else { UnreadMessages::Spare }
     }
 }
 
@@ -74,7 +88,8 @@ impl RetentionBlocker {
 /// Returns `None` if it has read them all.
 fn retention_hold_by_consumer(
     due: &[SealedSegment],
-    (consumer, offset): (ConsumerKey, u64),
+    consumer: ConsumerKey,
+    offset: u64,
 ) -> Option<RetentionHold> {
     let unread = due.iter().filter(|segment| segment.end_offset > offset + 1);
     let bytes = unread.filter_map(|segment| segment.bytes).sum();
@@ -173,7 +188,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let Some(coordinator) = coordinator else {
             return self.delete_due_segments(&due.segments, reason).await;
         };
-        let planned = self.log_start_after_deleting(&due.segments, !policy.ignore_consumers);
+        let planned = self.log_start_after_deleting(&due.segments, UnreadMessages::under(policy));
         if planned.is_some() {
             coordinator.retention_due(self.inner.view.location.incarnation);
         }
@@ -205,23 +220,25 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         match deletion {
             Deletion::Retention { .. } if self.is_retention_rule_outdated() => None,
             Deletion::Retention { now_us } => {
-                let spares_unread = !self.inner.policy.get().ignore_consumers;
+                let unread = UnreadMessages::under(self.inner.policy.get());
                 self.log_start_after_deleting(
                     &boxed(self.segments_due_for_deletion(rule, now_us)).await.segments,
-                    spares_unread,
+                    unread,
                 )
             }
-            Deletion::Oldest(count) => {
-                self.log_start_after_deleting(&self.oldest_segments(count).await, true)
-            }
+            Deletion::Oldest(count) => self.log_start_after_deleting(
+                &self.oldest_segments(count).await,
+                UnreadMessages::Spare,
+            ),
         }
     }
 
     fn log_start_after_deleting(
         &self,
         due: &[SealedSegment],
-        spares_unread: bool,
+        unread: UnreadMessages,
     ) -> Option<PlannedStart> {
+        let spares_unread = unread == UnreadMessages::Spare;
         let lowest = self.inner.consumer_offsets.lowest_offset().filter(|_| spares_unread);
         let limit = lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
         let limit = limit.min(self.inner.view.visible_end_limit.get());
@@ -262,10 +279,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             // the policy ignores consumers, none can block retention.
             _ if rule.keeps_all() || policy.ignore_consumers => {}
             Some(hold)
-                if self
-                    .inner
-                    .retention_blocker
-                    .record_blocker_and_check_report_due(hold, now_us) =>
+                if self.inner.retention_blocker.record_blocker(hold, now_us) == Reporting::Due =>
             {
                 self.inner.shared.notify_observer(&Notice::RetentionBlocked(hold));
             }
@@ -318,10 +332,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// The slowest consumer, if it has not read all of `due`.
     fn slowest_blocking_consumer(&self, due: &[SealedSegment]) -> Option<RetentionHold> {
         due.last()?;
-        retention_hold_by_consumer(
-            due,
-            self.consumer_offsets().into_iter().min_by_key(|(_, offset)| *offset)?,
-        )
+        let (consumer, offset) =
+            self.consumer_offsets().into_iter().min_by_key(|(_, offset)| *offset)?;
+        retention_hold_by_consumer(due, consumer, offset)
     }
 
     /// The consumers that have not read all of the `count` oldest sealed segments, slowest first.
@@ -332,7 +345,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         offsets
             .into_iter()
             .take(REPORTED_BLOCKING_CONSUMERS_MAX)
-            .map_while(|stored| retention_hold_by_consumer(&due, stored))
+            .map_while(|(consumer, offset)| retention_hold_by_consumer(&due, consumer, offset))
             .collect()
     }
 

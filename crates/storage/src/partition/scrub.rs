@@ -12,7 +12,7 @@ use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, Platform};
 
 use super::publish::Tiering;
-use super::repair::Repairer;
+use super::repair::{RepairOutcome, Repairer};
 use super::{Inner, Partition};
 use crate::batch::Answer;
 use crate::condition::{Condition, Operation};
@@ -118,7 +118,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             .await
             .map_err(|_| AppendError::Closed)?;
         if next.is_none() && inner.view.status.has_condition(Condition::DirectoryLost) {
-            scrub.record_damage(false);
+            scrub.record_damage(RepairOutcome::StillDamaged);
         }
         Ok(Scrubbed { next, ..scrub.result.take() })
     }
@@ -155,9 +155,9 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         self.inner.files.throttle_that_never_delays()(bytes).await
     }
 
-    fn record_damage(&self, is_repaired: bool) {
+    fn record_damage(&self, outcome: RepairOutcome) {
         self.result.borrow_mut().damaged += 1;
-        self.result.borrow_mut().repaired += u64::from(is_repaired);
+        self.result.borrow_mut().repaired += u64::from(outcome == RepairOutcome::Repaired);
     }
 
     fn report_if_failed(&self, outcome: Result<(), TierError>) {
@@ -181,13 +181,11 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         .await
         {
             Ok(true) => self.record_damage(
-                self.repairer
-                    .await_attempt_and_check_repaired(segment, POSTPONED_REPAIR_TIMEOUT)
-                    .await,
+                self.repairer.await_attempt(segment, POSTPONED_REPAIR_TIMEOUT).await,
             ),
             // A repair of deleted batches may have begun.
             Ok(false) => {
-                self.repairer.await_attempt_and_check_repaired(segment, Duration::ZERO).await;
+                self.repairer.await_attempt(segment, Duration::ZERO).await;
             }
             Err(error) => self.report_if_failed(Err(error.into())),
         }
@@ -215,7 +213,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
                 start,
                 end,
             });
-            self.record_damage(false);
+            self.record_damage(RepairOutcome::StillDamaged);
         }
         Ok(())
     }
@@ -266,7 +264,10 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
                 let is_pending = || damage_state().is_some_and(|known| known != DamageState::Lost);
                 tiering.run_upload_rounds_while(is_pending).await;
                 if !self.repairer.is_object_loss_accepted(segment.base) {
-                    self.record_damage(damage_state().is_none());
+                    self.record_damage(match damage_state() {
+                        None => RepairOutcome::Repaired,
+                        Some(_) => RepairOutcome::StillDamaged,
+                    });
                 }
             }
         }
@@ -288,14 +289,14 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         {
             let manifest = &mut manifest_lock.manifest;
             boxed(inner.files.dir.commit_manifest(manifest, manifest.bounds())).await?;
-            self.record_damage(true);
+            self.record_damage(RepairOutcome::Repaired);
         }
         drop(manifest_lock);
         // A damaged offsets file signals that the offsets must be restored from the bucket, so it
         // is not rewritten before then.
         let is_awaited = inner.tiering.as_ref().is_some_and(|it| it.state().lacks_consumer_offsets);
         if !is_awaited && boxed(inner.rewrite_offsets_file_if_damaged()).await? {
-            self.record_damage(true);
+            self.record_damage(RepairOutcome::Repaired);
         }
         if let Some(tiering) = &inner.tiering {
             boxed(tiering.scrub_manifests()).await;

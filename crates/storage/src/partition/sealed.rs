@@ -61,7 +61,19 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-type FileWithLen<P> = (Rc<FileOf<P>>, u64);
+/// A segment's open file.
+pub(super) struct FileWithLen<P: Platform> {
+    pub(super) file: Rc<FileOf<P>>,
+    pub(super) len: u64,
+}
+
+/// What is known about a sealed segment's file.
+#[derive(Default)]
+struct MeasuredFile {
+    bytes: Option<u64>,
+    /// `None` if the end of the file is damaged or was not read.
+    last_timestamp: Option<u64>,
+}
 
 /// No batch that this server has written below `offset` is newer than `timestamp`.
 #[derive(Clone, Copy)]
@@ -78,18 +90,23 @@ impl<P: Platform> LogFiles<P> {
         for pair in firsts.windows(2) {
             let (first_offset, end_offset) = (pair[0], pair[1]);
             let known = self.segments.borrow().sealed_info(first_offset);
-            let (bytes, last_timestamp) = match known {
-                Some(info) => (Some(info.bytes), Some(info.last_timestamp)),
+            let MeasuredFile { bytes, last_timestamp } = match known {
+                Some(info) => MeasuredFile {
+                    bytes: Some(info.bytes),
+                    last_timestamp: Some(info.last_timestamp),
+                },
                 None => {
-                    let measured = self.read_len_and_last_timestamp(first_offset, end_offset).await;
-                    if let Ok((bytes, _)) = measured {
+                    let measured = self.measure_sealed_file(first_offset, end_offset).await;
+                    if let Ok(MeasuredFile { bytes, .. }) = measured {
                         self.segments.borrow_mut().set_file_bytes(first_offset, bytes.unwrap_or(0));
                     }
                     // A replica expects holes, and looks for them once it has peers.
-                    if matches!(measured, Ok((_, None))) && !self.shared.has_replicas() {
+                    if matches!(measured, Ok(MeasuredFile { last_timestamp: None, .. }))
+                        && !self.shared.has_replicas()
+                    {
                         self.suspect_segment(first_offset);
                     }
-                    measured.unwrap_or((None, None))
+                    measured.unwrap_or_default()
                 }
             };
             // The segment may have been trimmed while this task was waiting for I/O.
@@ -173,23 +190,21 @@ impl<P: Platform> LogFiles<P> {
     ) -> Result<Option<FileWithLen<P>>, IoError> {
         let opened = found(self.shared.open_file(&self.log_path(segment), Open::default()).await)?;
         let Some(file) = opened.map(Rc::new) else { return Ok(None) };
-        Ok(Some((Rc::clone(&file), file.len().await?)))
+        Ok(Some(FileWithLen { len: file.len().await?, file }))
     }
 
-    /// Reads the length and the last timestamp of a sealed file. The timestamp is `None` if the end
-    /// of the file is damaged.
-    async fn read_len_and_last_timestamp(
-        &self,
-        first: u64,
-        end: u64,
-    ) -> Result<(Option<u64>, Option<u64>), IoError> {
+    /// Reads the length and the last timestamp of a sealed file.
+    async fn measure_sealed_file(&self, first: u64, end: u64) -> Result<MeasuredFile, IoError> {
         let Some(file) = boxed(self.open_segment_file(first)).await? else {
-            return Ok((self.bucket().map(|_| 0), None));
+            return Ok(MeasuredFile { bytes: self.bucket().map(|_| 0), last_timestamp: None });
         };
         let hint = self.load_index(first).await.entries().last().copied();
         let reached = self.find_last_batch_in_file(&file, first..end, hint).await?;
         let last = reached.filter(|it| it.batch.end_offset() == Some(end));
-        Ok((Some(file.1), last.map(|it| it.max_timestamp_us)))
+        Ok(MeasuredFile {
+            bytes: Some(file.len),
+            last_timestamp: last.map(|it| it.max_timestamp_us),
+        })
     }
 
     /// The last index entry of `segment` that is not after `offset`.
@@ -207,7 +222,7 @@ impl<P: Platform> LogFiles<P> {
     /// Calls [`find_batch_with_last_offset`] for a file of this log.
     pub(super) async fn find_last_batch_in_file(
         &self,
-        (file, len): &FileWithLen<P>,
+        FileWithLen { file, len }: &FileWithLen<P>,
         offsets: Range<u64>,
         hint: Option<IndexEntry>,
     ) -> Result<Option<LocatedBatch>, IoError> {

@@ -343,7 +343,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 damaged_segment_base_offsets: inner
                     .repairer
                     .get()
-                    .map(|it| it.needed_and_stored_damage_markers().0)
+                    .map(|it| it.damage_markers().needed)
                     .unwrap_or_default(),
                 missing_offset_ranges: Vec::new(),
                 is_independent_of_bucket: inner.files.is_independent_of_bucket(),

@@ -13,10 +13,19 @@ use super::LogFiles;
 use crate::condition::Operation;
 use crate::dir::DirReader;
 use crate::error::{PollError, newer_format_error};
+use crate::partition::sealed::FileWithLen;
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::{SegmentAudit, SegmentExtent, Throttle};
 use crate::segment::index::SparseIndex;
 use crate::tier::TierError;
+
+/// The damage, or the missing file, at which a poll has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PollDamage {
+    pub(crate) segment: u64,
+    /// The first offset after the damage; `None` if it extends to the end of the log.
+    pub(crate) resume_offset: Option<u64>,
+}
 
 impl<P: Platform> LogFiles<P> {
     /// Returns a rate-limit callback that never delays, and only aborts a long read when the
@@ -54,7 +63,8 @@ impl<P: Platform> LogFiles<P> {
     ) -> Result<SegmentAudit, IoError> {
         let SegmentExtent { offsets, bytes } = extent;
         let hints = self.load_index(offsets.start).await.entries().to_vec();
-        let Some((file, len)) = boxed(self.open_segment_file(offsets.start)).await? else {
+        let Some(FileWithLen { file, len }) = boxed(self.open_segment_file(offsets.start)).await?
+        else {
             return Ok(SegmentAudit::default());
         };
         let path = self.log_path(offsets.start);
@@ -133,20 +143,17 @@ impl<P: Platform> LogFiles<P> {
         IoError::other(IoOp::Read, self.log_path(segment), "two reads returned different bytes")
     }
 
-    /// If a poll's `error` reports damage or a missing file, returns the segment and the first
-    /// offset after the damage.
-    pub(crate) fn damaged_segment_and_resume_offset(
-        &self,
-        error: &PollError,
-    ) -> Option<(u64, Option<u64>)> {
+    /// Returns `None` if a poll's `error` is about neither damage nor a missing file.
+    pub(crate) fn damage_reported_by(&self, error: &PollError) -> Option<PollDamage> {
         match *error {
             PollError::Corrupt { segment, resume_offset, .. }
             | PollError::Unreadable { segment, resume_offset, .. } => {
-                Some((segment, resume_offset))
+                Some(PollDamage { segment, resume_offset })
             }
             PollError::Io(ref error) if error.is_not_found() => {
                 let (segment, _) = parse_file_name(error.path.file_name()?.to_str()?)?;
-                Some((segment, self.segments.borrow().next_base_offset(segment)))
+                let resume_offset = self.segments.borrow().next_base_offset(segment);
+                Some(PollDamage { segment, resume_offset })
             }
             _ => None,
         }

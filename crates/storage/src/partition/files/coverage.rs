@@ -9,6 +9,7 @@ use corelog_io::{IoError, IoOp, Platform};
 
 use super::LogFiles;
 use crate::condition::Operation;
+use crate::partition::sealed::FileWithLen;
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::{SegmentAudit, SegmentExtent};
 
@@ -79,8 +80,10 @@ impl<P: Platform> LogFiles<P> {
     pub(crate) async fn check_sealed_file(&self, segment: u64) -> SealedFile {
         let opened = boxed(self.open_segment_file(segment)).await;
         match (opened, self.segments.borrow().sealed_info(segment)) {
-            (Ok(Some((_, len))), Some(info)) if len >= info.bytes => SealedFile::Whole(info.bytes),
-            (Ok(Some((_, len))), _) => SealedFile::Short(len),
+            (Ok(Some(FileWithLen { len, .. })), Some(info)) if len >= info.bytes => {
+                SealedFile::Whole(info.bytes)
+            }
+            (Ok(Some(FileWithLen { len, .. })), _) => SealedFile::Short(len),
             (Ok(None), _) => SealedFile::Missing,
             (Err(_), _) => SealedFile::Unreadable,
         }

@@ -5,6 +5,7 @@ mod coverage;
 mod history_forks;
 pub(super) mod snapshot_pins;
 
+pub(super) use audit::PollDamage;
 pub(super) use coverage::SealedFile;
 
 use std::cell::{Cell, RefCell};
@@ -27,6 +28,13 @@ use crate::tier::deletion_permit::{
 };
 use crate::tier::fetch::SegmentObject;
 use crate::tier::remote::DamageState;
+
+/// How damaged objects count when the bucket is searched for missing offsets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DamagedObjects {
+    Missing,
+    Present,
+}
 
 /// A [`LogView`] with access to the partition's directory and metadata files. It cannot append.
 pub(super) struct LogFiles<P: Platform> {
@@ -89,16 +97,15 @@ impl<P: Platform> LogFiles<P> {
         self.remote.as_ref()?.manifest.borrow().holding(offset).copied()
     }
 
-    /// Returns the offset ranges that the bucket lacks and that no regular upload will fill. If
-    /// `with_damaged` is set, the ranges of damaged objects are included.
-    pub(super) fn offsets_missing_from_bucket(&self, with_damaged: bool) -> Vec<Range<u64>> {
+    /// Returns the offset ranges that the bucket lacks and that no regular upload will fill.
+    pub(super) fn offsets_missing_from_bucket(&self, damaged: DamagedObjects) -> Vec<Range<u64>> {
         let Some((_, remote)) = self.bucket() else { return Vec::new() };
         let (manifest, suspects) =
             (remote.manifest.borrow(), remote.damage_state_by_segment_offset.borrow());
         let (mut holes, mut next) = (Vec::new(), manifest.start);
         for segment in &manifest.segments {
             holes.extend((next < segment.base).then_some(next..segment.base));
-            if with_damaged
+            if damaged == DamagedObjects::Missing
                 && (segment.is_damaged || suspects.get(&segment.base) == Some(&DamageState::Lost))
             {
                 holes.push(segment.base.max(manifest.start)..segment.end);

@@ -18,6 +18,7 @@ use corelog_io::task::boxed;
 use super::upload_round::UploadRound;
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
+use crate::partition::files::DamagedObjects;
 use crate::partition::repair::CopySource;
 use crate::repair_source::SourceError;
 use crate::segment::audit::{SegmentAudit, ValidBatchRun};
@@ -42,7 +43,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let log = self.log;
         // A replica fills these ranges in `upload_missing_ranges` instead.
         for hole in log
-            .offsets_missing_from_bucket(false)
+            .offsets_missing_from_bucket(DamagedObjects::Present)
             .into_iter()
             .filter(|_| !log.shared.has_replicas())
         {

@@ -18,6 +18,7 @@ use super::Tiering;
 use super::upload_round::{MAX_SEGMENTS_PER_ROUND, UploadRound};
 use crate::error::PollError;
 use crate::notice::Notice;
+use crate::partition::files::DamagedObjects;
 use crate::partition::repair::{Batches, GapFetcher, verified_batches};
 use crate::read::{self, From, PollQuery, ReaderKind};
 use crate::segment::audit::offsets_of;
@@ -32,6 +33,10 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// duration, up to `BACKOFF_AFTER_SLOW_ATTEMPT_MAX`.
 const BACKOFF_TO_ATTEMPT_DURATION_RATIO: u32 = 20;
 const BACKOFF_AFTER_SLOW_ATTEMPT_MAX: Duration = Duration::from_secs(600);
+
+/// The requested batches are lost, and this is the next offset that may be readable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ResumeAt(u64);
 
 /// The delay before the next attempt to upload the offsets that the bucket lacks.
 #[derive(Default)]
@@ -54,7 +59,8 @@ impl Backoff {
             return Vec::new();
         }
         let has_peers = repairer.has_peers();
-        let (mut due, files) = (log.offsets_missing_from_bucket(has_peers), log.segments.borrow());
+        let damaged = if has_peers { DamagedObjects::Missing } else { DamagedObjects::Present };
+        let (mut due, files) = (log.offsets_missing_from_bucket(damaged), log.segments.borrow());
         let limit = log.visible_end_limit.get().min(log.checkpoints.stored_mark().segment);
         due.retain(|it| it.end <= limit && (has_peers || it.end > files.first_base_offset()));
         due
@@ -171,7 +177,7 @@ impl<P: Platform> UploadRound<'_, P> {
                     Ok(batches) => batches,
                     Err(_) if let Ok(batches) = boxed(gap.fetch(next)).await => batches,
                     Err(_) if next > base => break,
-                    Err(resume) => {
+                    Err(ResumeAt(resume)) => {
                         next = gap.next_available_offset_after(next).await.min(resume).min(end);
                         last_timestamp = match self.read_local_or_bucket_batches(next).await? {
                             Ok(later) => later[0].0.base_timestamp,
@@ -198,12 +204,11 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    /// Reads the batches at `offset` from the disk or the bucket. If neither has them, the inner
-    /// `Err` is the next offset that either may have.
+    /// Reads the batches at `offset` from the disk or the bucket.
     async fn read_local_or_bucket_batches(
         &self,
         offset: u64,
-    ) -> Result<Result<Batches, u64>, TierError> {
+    ) -> Result<Result<Batches, ResumeAt>, TierError> {
         let resume = match self.read_local_batches(offset).await? {
             Ok(batches) => return Ok(Ok(batches)),
             Err(resume) => resume,
@@ -219,20 +224,20 @@ impl<P: Platform> UploadRound<'_, P> {
             }
             self.writable_generation()?;
         };
-        Ok(self.verified_batches_or_resume_offset(read, offset)?.map_err(|next| next.min(resume)))
+        Ok(self.verify_read(read, offset)?.map_err(|next| next.min(resume)))
     }
 
     /// Like `read_local_or_bucket_batches`, but reads only from the disk.
     pub(super) async fn read_local_batches(
         &self,
         offset: u64,
-    ) -> Result<Result<Batches, u64>, TierError> {
+    ) -> Result<Result<Batches, ResumeAt>, TierError> {
         let view = &self.log.view;
         let Range { start, end } =
             view.readable_offsets(ReaderKind::Replicator).map_err(|_| TierError::Closed)?;
         let first = view.segments.borrow().first_base_offset().max(start);
         if !(first..end).contains(&offset) {
-            return Ok(Err(if offset < first { first } else { u64::MAX }));
+            return Ok(Err(ResumeAt(if offset < first { first } else { u64::MAX })));
         }
         let query = PollQuery::new(From::Offset(offset), u32::MAX, READ_CHUNK_BYTES);
         let replaced = self.log.segment_replacement_count.get();
@@ -244,21 +249,19 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let read =
             read.map(|it| it.pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>().concat().into());
-        self.verified_batches_or_resume_offset(read, offset)
+        self.verify_read(read, offset)
     }
 
-    fn verified_batches_or_resume_offset(
+    fn verify_read(
         &self,
         read: Result<Bytes, PollError>,
         offset: u64,
-    ) -> Result<Result<Batches, u64>, TierError> {
+    ) -> Result<Result<Batches, ResumeAt>, TierError> {
         match read {
             Ok(bytes) => Ok(verified_batches(self.log.location.partition_id, &bytes, offset)
-                .map_err(|_| offset + 1)),
-            Err(error)
-                if let Some((_, resume)) = self.log.damaged_segment_and_resume_offset(&error) =>
-            {
-                Ok(Err(resume.unwrap_or(u64::MAX).max(offset + 1)))
+                .map_err(|_| ResumeAt(offset + 1))),
+            Err(error) if let Some(damage) = self.log.damage_reported_by(&error) => {
+                Ok(Err(ResumeAt(damage.resume_offset.unwrap_or(u64::MAX).max(offset + 1))))
             }
             Err(error) => Err(TierError::unavailable(error.to_string())),
         }

@@ -339,7 +339,8 @@ impl<P: Platform> UploadRound<'_, P> {
         };
         let hints = log.load_index(base).await.entries().to_vec();
         let path = log.log_path(base);
-        let (file, found_bytes) = boxed(log.open_segment_file(base)).await?.unzip();
+        let opened = boxed(log.open_segment_file(base)).await?;
+        let (file, found_bytes) = opened.map(|it| (it.file, it.len)).unzip();
         is_wanted().then_some(()).ok_or(TierError::Closed)?;
         if file.is_none() {
             self.check_only_segment_is_missing(base, is_returned).await?;

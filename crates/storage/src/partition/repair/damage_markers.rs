@@ -20,6 +20,12 @@ use crate::resources::scheduler::IoClass;
 use crate::segment::audit::Throttle;
 use crate::tier::remote::{DamageState, RemoteLog};
 
+/// The offsets that need a `.damaged` file, and those that have one.
+pub(crate) struct DamageMarkers {
+    pub(crate) needed: BTreeSet<u64>,
+    pub(crate) recorded: BTreeSet<u64>,
+}
+
 impl<P: Platform> Repairer<P> {
     /// Reports the damage that recovery has `found`, and the damage that earlier runs have
     /// recorded.
@@ -152,8 +158,7 @@ impl<P: Platform> Repairer<P> {
         known.segments.iter().filter(is_damaged).count() as u64
     }
 
-    /// Returns the offsets that need a `.damaged` file, and the offsets that have one.
-    pub(crate) fn needed_and_stored_damage_markers(&self) -> (BTreeSet<u64>, BTreeSet<u64>) {
+    pub(crate) fn damage_markers(&self) -> DamageMarkers {
         let mut needed: BTreeSet<u64> = self.state.borrow().unresolved_segments().collect();
         let recorded = self.state.borrow().damage_marker_offsets.clone();
         if let Some(remote) = &self.log.remote {
@@ -173,11 +178,11 @@ impl<P: Platform> Repairer<P> {
                     .map(|(base, _)| base),
             );
         }
-        (needed, recorded)
+        DamageMarkers { needed, recorded }
     }
 
     pub(crate) fn schedule_damage_marker_update(self: &Rc<Self>) {
-        let (needed, recorded) = self.needed_and_stored_damage_markers();
+        let DamageMarkers { needed, recorded } = self.damage_markers();
         if needed != recorded
             && !std::mem::replace(&mut self.state.borrow_mut().is_marker_update_scheduled, true)
         {
@@ -194,7 +199,7 @@ impl<P: Platform> Repairer<P> {
     pub(crate) async fn update_damage_markers(&self) {
         let manifest_lock = self.log.checkpoints.lock_manifest().await;
         self.state.borrow_mut().is_marker_update_scheduled = false;
-        let (needed, recorded) = self.needed_and_stored_damage_markers();
+        let DamageMarkers { needed, recorded } = self.damage_markers();
         let store = async {
             for offset in needed.difference(&recorded) {
                 boxed(self.log.dir.create_marker_file(&SegmentNote::Damaged.file_name(*offset)))

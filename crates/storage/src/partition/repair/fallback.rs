@@ -6,10 +6,11 @@ use std::time::Duration;
 use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
-use super::Repairer;
-use super::source::{FETCH_TIMEOUT, GapFetcher, RETRY_PAUSE, local_batch_header};
+use super::source::{FETCH_TIMEOUT, GapFetcher, RETRY_PAUSE, SourceKind, local_batch_header};
+use super::{RepairOutcome, Repairer};
 use crate::condition::Operation;
 use crate::error::PollError;
+use crate::partition::files::PollDamage;
 use crate::read::{self, PollQuery, Polled, ReaderKind};
 use crate::repair_source::SourceError;
 use crate::resources::BytesOf;
@@ -31,7 +32,9 @@ impl<P: Platform> Repairer<P> {
         (wanted, end): (Option<u64>, u64),
         error: &PollError,
     ) -> Result<Option<Polled<BytesOf<P>>>, PollError> {
-        let Some((segment, resume)) = self.log.damaged_segment_and_resume_offset(error) else {
+        let Some(PollDamage { segment, resume_offset: resume }) =
+            self.log.damage_reported_by(error)
+        else {
             return Ok(None);
         };
         let offset = wanted.unwrap_or(segment.min(resume.unwrap_or(end).saturating_sub(1)));
@@ -48,7 +51,7 @@ impl<P: Platform> Repairer<P> {
         let attempt = async || {
             if wanted.is_none() {
                 if self.remote_log_if_published_up_to(offsets.end).is_none() {
-                    self.await_attempt_and_check_repaired(
+                    self.await_attempt(
                         log.base_offset_of_segment_containing(offset)?,
                         Duration::ZERO,
                     )
@@ -66,7 +69,7 @@ impl<P: Platform> Repairer<P> {
             if poll.1 == ReaderKind::Replicator {
                 // A replicator falls back only to the bucket. Otherwise two replicas that are each
                 // other's source would pass the read back and forth.
-                gap.restrict_to_bucket_or_peers(true);
+                gap.restrict_to(SourceKind::Bucket);
             }
             match (boxed(gap.fetch(offset)).await, error) {
                 (Ok(batches), _) => Some(read::serve_from_fetched_batches(
@@ -130,8 +133,7 @@ impl<P: Platform> Repairer<P> {
         time: u64,
         error: &PollError,
     ) -> Result<Option<u64>, PollError> {
-        let resume =
-            self.log.damaged_segment_and_resume_offset(error).and_then(|(_, resume)| resume);
+        let resume = self.log.damage_reported_by(error).and_then(|damage| damage.resume_offset);
         let resume = resume.filter(|resume| *resume > self.log.local_start_offset());
         let listed = resume.and_then(|at| {
             Some((
@@ -163,9 +165,9 @@ impl<P: Platform> Repairer<P> {
             return Ok(None);
         };
         let deadline = self.log.shared.platform().clock().sleep(FETCH_TIMEOUT);
-        let attempt = self.await_attempt_and_check_repaired(segment, Duration::ZERO);
-        let is_repaired = run_with_deadline(deadline, attempt).await.ok_or(PollError::Fetching)?;
-        failure.filter(|_| !is_repaired).map_or(Ok(None), Err)
+        let attempt = self.await_attempt(segment, Duration::ZERO);
+        let outcome = run_with_deadline(deadline, attempt).await.ok_or(PollError::Fetching)?;
+        failure.filter(|_| outcome == RepairOutcome::StillDamaged).map_or(Ok(None), Err)
     }
 
     /// Lowers the `resume_offset` of `error` to the first offset after `wanted` that another copy

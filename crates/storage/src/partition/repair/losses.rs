@@ -18,7 +18,7 @@ use corelog_io::task::boxed;
 use corelog_io::{Clock, Platform};
 
 use super::Repairer;
-use super::source::GapFetcher;
+use super::source::{GapFetcher, SourceKind};
 use crate::condition::Condition;
 use crate::error::{AppendError, LogError};
 use crate::notice::Notice;
@@ -85,6 +85,13 @@ struct LossSearch {
     losses: Vec<LostRange>,
     /// The audit of each damaged segment, with its offsets and, if it is evicted, its object.
     damaged_segments: Vec<(SegmentAudit, Range<u64>, Option<RemoteSegment>)>,
+}
+
+/// Evicted offsets within one published segment, or within one hole between segments.
+struct EvictedRange {
+    offsets: Range<u64>,
+    /// `None` for a hole.
+    segment: Option<RemoteSegment>,
 }
 
 impl<P: Platform> Repairer<P> {
@@ -176,7 +183,7 @@ impl<P: Platform> Repairer<P> {
                 // After a failure of the store, skip the remaining evicted segments instead of
                 // waiting for each.
                 next = if result.is_ok() {
-                    self.evicted_range_at(at).0.end
+                    self.evicted_range_at(at).offsets.end
                 } else {
                     self.log.local_start_offset()
                 };
@@ -284,13 +291,15 @@ impl<P: Platform> Repairer<P> {
         Ok(())
     }
 
-    /// Returns the evicted offsets from `at` to the end of its published segment, and that segment.
-    /// If `at` is in a hole between segments, returns the rest of the hole and `None`.
-    fn evicted_range_at(&self, at: u64) -> (Range<u64>, Option<RemoteSegment>) {
+    /// Returns the evicted offsets from `at` to the end of its published segment, or of its hole.
+    fn evicted_range_at(&self, at: u64) -> EvictedRange {
         let next =
             self.log.remote.as_ref().and_then(|it| it.manifest.borrow().from(at).first().copied());
         let end = next.map_or(u64::MAX, |next| if next.base <= at { next.end } else { next.base });
-        (at..end.min(self.log.local_start_offset()), next.filter(|next| next.base <= at))
+        EvictedRange {
+            offsets: at..end.min(self.log.local_start_offset()),
+            segment: next.filter(|next| next.base <= at),
+        }
     }
 
     async fn find_evicted_losses(
@@ -298,7 +307,7 @@ impl<P: Platform> Repairer<P> {
         at: u64,
         search: &mut LossSearch,
     ) -> LossSearchResult {
-        let (remote, listed) = (self.bucket()?.1, self.evicted_range_at(at).1);
+        let (remote, listed) = (self.bucket()?.1, self.evicted_range_at(at).segment);
         let is_suspect = |it: RemoteSegment| {
             it.is_damaged
                 || self.log.accepted_losses.overlaps(&(it.base..it.end))
@@ -316,7 +325,8 @@ impl<P: Platform> Repairer<P> {
             self.log.shared.platform().clock().sleep(MANIFEST_POLL_INTERVAL).await;
             waited += MANIFEST_POLL_INTERVAL;
         }
-        let ((offsets, listed), earlier) = (self.evicted_range_at(at), search.losses.len());
+        let EvictedRange { offsets, segment: listed } = self.evicted_range_at(at);
+        let earlier = search.losses.len();
         if self.log.clamp_to_retained_offsets(offsets.clone()).is_empty() {
             return Ok(());
         }
@@ -327,8 +337,9 @@ impl<P: Platform> Repairer<P> {
         };
         let audit = boxed(self.log.audit_bucket_object(segment)).await?;
         audit.newer_format.map_or(Ok(()), |why| Err(TierError::unavailable(why.to_string())))?;
-        for lost in
-            audit.lost_offsets(offsets.clone()).filter(|_| self.evicted_range_at(at).1 == listed)
+        for lost in audit
+            .lost_offsets(offsets.clone())
+            .filter(|_| self.evicted_range_at(at).segment == listed)
         {
             let cause = "evicted, and corrupt or missing in the bucket";
             boxed(self.collect_unrecoverable_ranges(lost, cause, Some(segment.base), search)).await;
@@ -392,7 +403,7 @@ impl<P: Platform> Repairer<P> {
         let (mut gap, mut next) = (GapFetcher::new(self, lost.clone()), lost.start);
         if absent_from.is_some() && self.log.base_offset_of_segment_containing(lost.start).is_none()
         {
-            gap.restrict_to_bucket_or_peers(false);
+            gap.restrict_to(SourceKind::Peers);
         }
         while let Some(open) = clip_ranges(wanted, next..lost.end)
             .filter_map(|part| self.log.accepted_losses.first_uncovered(part))

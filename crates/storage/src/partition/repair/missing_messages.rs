@@ -7,6 +7,7 @@ use std::ops::Range;
 use corelog_io::Platform;
 
 use super::Repairer;
+use crate::partition::files::DamagedObjects;
 use crate::repair_source::SourceError;
 
 impl<P: Platform> Repairer<P> {
@@ -37,7 +38,7 @@ impl<P: Platform> Repairer<P> {
         }
         let objects = self
             .log
-            .offsets_missing_from_bucket(true)
+            .offsets_missing_from_bucket(DamagedObjects::Missing)
             .into_iter()
             .filter(|it| state.may_object_be_repairable(it));
         let evicted = objects.map(|it| {

@@ -27,10 +27,10 @@ use std::time::Duration;
 use corelog_io::task::boxed;
 use corelog_io::{Clock, Platform};
 
-use self::state::RepairState;
+use self::state::{PostponedAttempt, RepairState};
 use super::files::LogFiles;
 use crate::condition::Operation;
-use crate::notice::Notice;
+use crate::notice::{Notice, Reporting};
 use crate::repair_source::SourceError::{Behind, Damaged, Deleted};
 use crate::repair_source::{RepairError, RepairSource};
 use crate::semaphore::TaskTracker;
@@ -44,6 +44,13 @@ const RETRY_PAUSE_TO_READ_TIME_RATIO: u32 = 20;
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// The retry interval while there is no disk space. Such attempts do no I/O.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether damage remains after an attempt to repair it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RepairOutcome {
+    Repaired,
+    StillDamaged,
+}
 
 pub(super) struct Repairer<P: Platform> {
     log: Rc<LogFiles<P>>,
@@ -234,21 +241,27 @@ impl<P: Platform> Repairer<P> {
     }
 
     /// Waits for an attempt to repair `segment`. If the attempt is postponed, waits up to `grace`
-    /// for another. Returns whether the segment is no longer reported as damaged.
-    pub(super) async fn await_attempt_and_check_repaired(
-        &self,
-        segment: u64,
-        grace: Duration,
-    ) -> bool {
-        let attempted = async |is_final| {
-            while self.state.borrow().awaits_attempt(segment, is_final) {
+    /// for another. The segment counts as repaired once it is no longer reported as damaged.
+    pub(super) async fn await_attempt(&self, segment: u64, grace: Duration) -> RepairOutcome {
+        let attempted = async |postponed| {
+            while self.state.borrow().awaits_attempt(segment, postponed) {
                 self.attempt_finished.wait().await;
             }
         };
-        wait_for_either(attempted(false), self.log.status.wait_until_refused(Operation::LongRead))
-            .await;
-        wait_for_either(attempted(true), self.log.shared.platform().clock().sleep(grace)).await;
-        !self.state.borrow().reports_by_segment.contains_key(&segment)
+        wait_for_either(
+            attempted(PostponedAttempt::Counts),
+            self.log.status.wait_until_refused(Operation::LongRead),
+        )
+        .await;
+        wait_for_either(
+            attempted(PostponedAttempt::Ignored),
+            self.log.shared.platform().clock().sleep(grace),
+        )
+        .await;
+        match self.state.borrow().reports_by_segment.contains_key(&segment) {
+            true => RepairOutcome::StillDamaged,
+            false => RepairOutcome::Repaired,
+        }
     }
 
     fn start_or_wake_task(self: &Rc<Self>) {
@@ -324,13 +337,9 @@ impl<P: Platform> Repairer<P> {
         if let Err(error) = &result {
             let is_accepted = matches!(error, RepairError::Source { offsets, .. } if log.accepted_losses.covers(offsets));
             let visible = log.shared.has_replicas().then(|| log.visible_end_limit.get());
-            let warns = self.state.borrow_mut().record_failure_and_check_warning_due(
-                segment,
-                error,
-                is_accepted,
-                visible,
-            );
-            if warns && log.is_maintenance_allowed() {
+            let warning =
+                self.state.borrow_mut().record_failure(segment, error, is_accepted, visible);
+            if warning == Reporting::Due && log.is_maintenance_allowed() {
                 log.counters.add(|c| &c.repair_errors, 1);
                 log.shared.notify_observer(&Notice::RepairFailed { segment, error });
             }

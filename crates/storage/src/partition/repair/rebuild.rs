@@ -26,6 +26,12 @@ use crate::segment::audit::{READ_CHUNK_BYTES, SegmentAudit, offsets_of};
 use crate::segment::index::SparseIndex;
 use crate::segment::set::SealedInfo;
 
+/// A rebuilt file that has replaced a segment's file.
+struct InstalledFile {
+    end_offset: u64,
+    index: SparseIndex,
+}
+
 impl<P: Platform> Repairer<P> {
     /// Repairs the file of `segment`, and recreates any missing files that follow it.
     /// `read_duration` receives the time that it took to verify the file.
@@ -207,18 +213,18 @@ impl<P: Platform> Repairer<P> {
             log.dir.remove_incomplete_file(TEMPORARY_FILE).await;
         }
         drop(manifest_lock);
-        let (end, index) = installed?;
+        let InstalledFile { end_offset, index } = installed?;
         boxed(log.save_sealed_index(offsets.start, &index, Durability::Unsynced)).await;
-        Ok(end)
+        Ok(end_offset)
     }
 
-    /// Renames the finished file over the segment's file. Returns its end offset and its index.
+    /// Renames the finished file over the segment's file.
     async fn install_rebuilt_file(
         &self,
         segment: u64,
         audit: &SegmentAudit,
         summary: Summary,
-    ) -> Result<(u64, SparseIndex), RepairError> {
+    ) -> Result<InstalledFile, RepairError> {
         let log = &self.log;
         let offsets = segment..summary.sound_end();
         // A new file in a hole changes nothing that a snapshot lists.
@@ -247,7 +253,7 @@ impl<P: Platform> Repairer<P> {
         }
         let mut index = SparseIndex::default();
         summary.index.iter().for_each(|entry| index.record_batch(*entry, log.config.index_step));
-        Ok((offsets.end, index))
+        Ok(InstalledFile { end_offset: offsets.end, index })
     }
 }
 

@@ -34,6 +34,14 @@ pub(in crate::partition) enum CopySource {
     Peers(Arc<dyn RepairSource>),
 }
 
+/// A class of [`CopySource`]s.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SourceKind {
+    Bucket,
+    /// Every source but the bucket.
+    Peers,
+}
+
 impl CopySource {
     /// Fetches batches, starting with the one that holds `offset`.
     async fn fetch<P: Platform>(
@@ -136,8 +144,9 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         }
     }
 
-    /// Keeps only the bucket if `to_bucket` is set, and otherwise only the other sources.
-    pub(super) fn restrict_to_bucket_or_peers(&mut self, to_bucket: bool) {
+    /// Keeps only the sources of `kind`.
+    pub(super) fn restrict_to(&mut self, kind: SourceKind) {
+        let to_bucket = kind == SourceKind::Bucket;
         self.sources_with_history_checked_flag
             .retain(|(source, _)| matches!(source, CopySource::Bucket) == to_bucket);
     }

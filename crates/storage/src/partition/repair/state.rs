@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use corelog_io::sort::VecMap;
 
+use crate::notice::Reporting;
 use crate::repair_source::RepairError;
 use crate::repair_source::SourceError::{Behind, Deleted, Unavailable};
 
@@ -18,6 +19,13 @@ const FAILURES_BEFORE_WARNING_IF_DELETED: u32 = 9;
 /// After this many consecutive attempts in which no replica had a batch, the batch counts as
 /// unobtainable. A single miss may be due to a read that timed out.
 const FETCH_MISSES_MAX: u32 = 2;
+
+/// Whether a postponed repair counts as an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PostponedAttempt {
+    Counts,
+    Ignored,
+}
 
 #[derive(Default)]
 pub(super) struct RepairState {
@@ -144,11 +152,11 @@ impl RepairState {
             .or_else(|| self.unresolved_segments().find(|it| *it >= from))
     }
 
-    /// Whether `segment` is still waiting for a repair attempt. If `ignores_postponed` is set, a
-    /// postponed attempt does not count.
-    pub(super) fn awaits_attempt(&self, segment: u64, ignores_postponed: bool) -> bool {
+    /// Whether `segment` is still waiting for a repair attempt.
+    pub(super) fn awaits_attempt(&self, segment: u64, postponed: PostponedAttempt) -> bool {
         let awaits = |it: &DamageReport| {
-            !it.was_repair_attempted || (ignores_postponed && it.was_repair_postponed)
+            !it.was_repair_attempted
+                || (postponed == PostponedAttempt::Ignored && it.was_repair_postponed)
         };
         self.is_repair_task_running && self.reports_by_segment.get(&segment).is_some_and(awaits)
     }
@@ -163,14 +171,16 @@ impl RepairState {
 
     /// Counts a failed attempt, and returns whether to warn about it. On a replica, `visible` is
     /// the end of the offsets that consumers may read.
-    pub(super) fn record_failure_and_check_warning_due(
+    pub(super) fn record_failure(
         &mut self,
         segment: u64,
         error: &RepairError,
         is_accepted: bool,
         visible: Option<u64>,
-    ) -> bool {
-        let Some(report) = self.reports_by_segment.get_mut(&segment) else { return false };
+    ) -> Reporting {
+        let Some(report) = self.reports_by_segment.get_mut(&segment) else {
+            return Reporting::NotDue;
+        };
         report.was_repair_attempted = true;
         report.was_repair_postponed = matches!(error, RepairError::Postponed);
         report.damaged_segment_count_guard.take_if(|_| is_accepted);
@@ -178,7 +188,7 @@ impl RepairState {
             RepairError::Source { offsets, .. } if visible.is_some_and(|it| it < offsets.end) => {
                 self.retry_at_visible_end_offset =
                     Some(offsets.end.min(self.retry_at_visible_end_offset.unwrap_or(u64::MAX)));
-                return false;
+                return Reporting::NotDue;
             }
             RepairError::Source { why: Behind | Unavailable(_), .. } => {
                 visible.is_some() && report.failed_attempts < FAILURES_BEFORE_WARNING
@@ -195,6 +205,6 @@ impl RepairState {
                 if is_refused { report.consecutive_fetch_misses + 1 } else { 0 };
         }
         report.failed_attempts = report.failed_attempts.saturating_add(1);
-        !is_expected && !is_accepted
+        if is_expected || is_accepted { Reporting::NotDue } else { Reporting::Due }
     }
 }
