@@ -26,6 +26,7 @@ mod roll;
 mod scrub;
 mod sealed;
 mod snapshot;
+mod startup_offsets;
 mod timed_sync;
 mod trim;
 mod truncation;
@@ -59,14 +60,13 @@ use self::log_size::HiddenPrefix;
 use self::publish::Tiering;
 use self::repair::Repairer;
 use self::retention::RetentionBlocker;
+use self::startup_offsets::{ManifestCopy, OffsetFacts, RestoreAction, StoreAction};
 use crate::appender::Appender;
 use crate::appender::requests::{PendingRequest, Waiter};
 use crate::batch::{Ack, AdmittedBatch, Answer};
 use crate::condition::{Condition, Operation};
 use crate::config::{ACCEPT_LOSS, LogConfig, Place};
-use crate::consumers::{
-    ConsumerOffsets, OffsetsLoad, OffsetsReadiness, RereadsOffsets, StoresOffsets, load_offsets,
-};
+use crate::consumers::{ConsumerOffsets, OffsetsLoad, RereadsOffsets, StoresOffsets, load_offsets};
 use crate::dir::PartitionDir;
 use crate::dir::manifest::ManifestBounds;
 use crate::error::{AppendError, CloseError, Fault, LogError, OpenError};
@@ -258,37 +258,35 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if is_damaged {
             report.damage.push(OpenDamage::ConsumerOffsets);
         }
-        // Consumer offsets are normally lowered to the end of the log. If the journal is lost they
-        // are not, because an operator may still restore it, with the messages that they refer to.
-        let end = if initial.condition == Condition::JournalLost {
-            u64::MAX
-        } else {
-            initial.end_offset_after_replay
-        };
+        let end = startup_offsets::offset_limit(initial.condition, initial.end_offset_after_replay);
         let (consumers, readiness) = ConsumerOffsets::new(offsets, file, listed, end);
         report.stored_groups = consumers.group_ids();
         let recorded_damage =
             std::mem::take(&mut initial.opened.dir_metadata.damage_marker_offsets);
-        // The offsets file is normally absent if no consumer has stored an offset. It counts as
-        // missing only if the local copy of the bucket manifest lists consumer offsets.
-        let copy = initial.opened.dir_metadata.bucket_manifest_copy.as_ref();
-        let is_missing =
-            !listed.has_offsets_file && copy.is_some_and(|copy| !copy.offsets.is_empty());
-        let is_lost = is_missing
-            || ((is_damaged || listed.has_incomplete_offsets_marker)
-                && (copy.is_some() || shared.tier().is_some()));
+        let restore = startup_offsets::restore_action(OffsetFacts {
+            has_file: listed.has_offsets_file,
+            is_file_damaged: is_damaged,
+            has_incomplete_marker: listed.has_incomplete_offsets_marker,
+            manifest_copy: match &initial.opened.dir_metadata.bucket_manifest_copy {
+                None => ManifestCopy::Absent,
+                Some(copy) if copy.offsets.is_empty() => ManifestCopy::WithoutOffsets,
+                Some(_) => ManifestCopy::WithOffsets,
+            },
+            has_object_store: shared.tier().is_some(),
+            is_replica: shared.has_replicas(),
+        });
         let inner = Self::build_inner(shared, location, config, initial, consumers);
-        inner.files.awaits_consumer_offset_restore.set(is_lost && !inner.shared.has_replicas());
-        // Consumer offsets that were lowered to the end of the log must be durable before any
-        // append. Otherwise a crash could restore the higher offsets, and new messages would count
-        // as consumed.
-        if readiness != OffsetsReadiness::MustStore {
-            inner.store_offsets_soon();
-        } else if inner.appender.borrow().fault().is_none()
-            && let Err(error) = inner.store_offsets_now().await
-        {
-            inner.poison(error);
-            report.read_only = true;
+        inner.files.awaits_consumer_offset_restore.set(restore == RestoreAction::AwaitRestore);
+        let is_poisoned = inner.appender.borrow().fault().is_some();
+        match startup_offsets::store_action(readiness, is_poisoned) {
+            StoreAction::Soon => inner.store_offsets_soon(),
+            StoreAction::Now => {
+                if let Err(error) = inner.store_offsets_now().await {
+                    inner.poison(error);
+                    report.read_only = true;
+                }
+            }
+            StoreAction::Skip => {}
         }
         if let Err(error) = inner.limit_visible_start(end).await {
             inner.poison(error);
@@ -296,7 +294,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         inner.handle_unreadable_offsets();
         if let Some(tiering) = &inner.tiering {
-            tiering.start(report.created, is_lost || !listed.has_offsets_file);
+            tiering.start(report.created, restore);
         }
         if !report.damage.is_empty() || !recorded_damage.is_empty() {
             inner.repairer().report_startup_damage(&report.damage, recorded_damage);

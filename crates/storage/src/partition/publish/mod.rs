@@ -24,6 +24,7 @@ use self::upload_round::PublisherState;
 use super::control::BoxedTask;
 use super::files::LogFiles;
 use super::repair::Repairer;
+use super::startup_offsets::RestoreAction;
 use crate::condition::{Condition, Operation};
 use crate::dir::manifest_copy;
 use crate::notice::Notice;
@@ -81,10 +82,10 @@ impl<P: Platform> Tiering<P> {
     /// Starts tiering. An existing log may be an outdated copy, so its appends wait until the
     /// bucket's end offset has been probed. A replica gets its offsets and consumer offsets from
     /// its cluster instead.
-    pub(super) fn start(self: &Rc<Self>, is_new: bool, lacks_offsets: bool) {
+    pub(super) fn start(self: &Rc<Self>, is_new: bool, restore: RestoreAction) {
         let is_replica = self.log.shared.has_replicas();
         self.update_state_and_conditions(|state| {
-            state.lacks_consumer_offsets = lacks_offsets && !is_replica
+            state.lacks_consumer_offsets = restore != RestoreAction::KeepLocal && !is_replica
         });
         if !is_new && !is_replica && self.log.is_maintenance_allowed() {
             self.update_state_and_conditions(|state| {
