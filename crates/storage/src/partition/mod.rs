@@ -14,6 +14,7 @@ mod log_size;
 mod lost_directory;
 mod offsets;
 mod poll;
+mod poll_retry;
 mod publish;
 mod reindex;
 mod removal_detection;

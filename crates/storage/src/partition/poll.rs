@@ -13,6 +13,7 @@ use corelog_io::task::{boxed, then};
 use corelog_io::{Clock, Disk, Platform};
 
 use super::files::PollDamage;
+use super::poll_retry::{FailedPoll, FileVersions, RetryAction, RetryFacts, retry_action};
 use super::repair::local_batch_header;
 use super::{Inner, Partition};
 use crate::appender::Appender;
@@ -21,7 +22,6 @@ use crate::condition::{Condition, Operation};
 use crate::consumers::StoresOffsets;
 use crate::error::{PollError, SEGMENT_ENDED_EARLY};
 use crate::notice::Notice;
-use crate::policy::OnGap;
 use crate::read::{self, From, LogExtent, PollQuery, Polled, ReaderKind, Served, WriterView};
 use crate::resources::BytesOf;
 use crate::segment::audit::offsets_of;
@@ -158,7 +158,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let mut query = self.resolve_start_from_consumer_offset(query)?;
         loop {
             let Range { start, end } = self.view.readable_offsets(reader)?;
-            let versions = self.eviction_and_repair_counters();
+            let versions = self.file_versions();
             // The error handling is boxed, and awaited after the result is dropped, so that a
             // poll's future stays small.
             let failed = {
@@ -172,7 +172,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                     // already hold the batches of the instance that replaced it.
                     self.view.readable_offsets(reader)?;
                 }
-                if self.files.segment_replacement_count.get() != versions.1 {
+                if self.files.segment_replacement_count.get() != versions.replacements {
                     // The poll may have cached a file that a repair has replaced meanwhile.
                     self.view.invalidate_sealed_caches();
                     continue;
@@ -181,7 +181,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                     Ok(_) | Err(PollError::BatchTooLong(_)) => return polled,
                     Err(error) => error,
                 };
-                boxed(self.handle_poll_error((query, reader), (start, end), versions, error))
+                let poll = FailedPoll { query, reader, readable: start..end, versions };
+                boxed(self.handle_poll_error(poll, error))
             };
             match failed.await? {
                 ControlFlow::Break(polled) => return Ok(polled),
@@ -190,13 +191,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// Returns two counters that reveal changes to the files. The first grows when segments are
-    /// evicted or evicted segments become known. The second counts the files replaced by repairs.
-    fn eviction_and_repair_counters(&self) -> (u64, u64) {
+    fn file_versions(&self) -> FileVersions {
         let first = self.view.segments.borrow().first_base_offset();
         let published =
             self.view.remote.as_ref().map_or(0, |remote| remote.manifest.borrow().end());
-        (first.wrapping_add(published.min(first)), self.files.segment_replacement_count.get())
+        FileVersions {
+            evictions: first.wrapping_add(published.min(first)),
+            replacements: self.files.segment_replacement_count.get(),
+        }
     }
 
     /// Whether `error` says that a replica's segment ends early, although no repair is refilling
@@ -211,36 +213,32 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Serves a failed poll from another copy, or returns the position from which to retry it.
-    /// `versions` is the result of `eviction_and_repair_counters` from when the poll began.
     async fn handle_poll_error(
         self: &Rc<Self>,
-        (query, reader): (PollQuery, ReaderKind),
-        (start, end): (u64, u64),
-        versions: (u64, u64),
+        poll: FailedPoll,
         mut error: PollError,
     ) -> Result<ControlFlow<Polled<BytesOf<P>>, From>, PollError> {
-        // Whether the data that the poll was about to read was deleted, evicted or repaired
-        // meanwhile.
-        let has_changed = || {
+        let FailedPoll { query, reader, readable: Range { end, .. }, .. } = poll;
+        // Each wait may change the result, so every step samples it again.
+        let is_outdated = || {
             self.view
                 .readable_offsets(reader)
-                .map(|now| now.start > start || self.eviction_and_repair_counters() != versions)
+                .map(|now| poll.is_outdated(now.start, self.file_versions()))
         };
-        let (wanted, repairer) = (query.from.resolve_start_offset(start, end), self.repairer());
+        let (wanted, repairer) = (poll.wanted_offset(), self.repairer());
         if reader != ReaderKind::Replicator
             && self.is_unexpected_offset_gap(&error, wanted)
-            && !has_changed()?
+            && !is_outdated()?
         {
             self.view.counters.add(|c| &c.corrupt_reads, 1);
         }
-        if !has_changed()?
-            && let Some(polled) =
-                boxed(repairer.poll_other_copy((query, reader), (wanted, end), &error)).await?
+        if !is_outdated()?
+            && let Some(polled) = boxed(repairer.poll_other_copy(&poll, &error)).await?
         {
             return Ok(ControlFlow::Break(polled));
         }
         if let From::Timestamp(time) = query.from
-            && !has_changed()?
+            && !is_outdated()?
             && let Some(offset) = boxed(repairer.look_up_time_in_bucket(time, &error)).await?
         {
             return Ok(ControlFlow::Continue(From::Offset(offset)));
@@ -253,25 +251,21 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if damage.is_some() {
             repairer.wait_until_damage_markers_stored().await;
         }
-        if has_changed()? {
-            return Ok(ControlFlow::Continue(query.from));
-        }
-        let Some(PollDamage { segment, resume_offset: resume }) = damage else { return Err(error) };
-        let rule = match self.policy.get().on_gap {
-            // For replication, a sealed file that has vanished is a hole like an empty one, unless
-            // the whole directory is gone.
-            _ if reader == ReaderKind::Replicator
-                && matches!(error, PollError::Io(_))
-                && resume.is_some()
-                && !self.view.status.has_condition(Condition::FilesRemoved) =>
-            {
-                return Err(read::segment_ended_early_error(segment, 0, resume));
+        let action = retry_action(RetryFacts {
+            reader,
+            is_outdated: is_outdated()?,
+            damage,
+            is_file_missing: matches!(error, PollError::Io(_)),
+            are_all_files_removed: self.view.status.has_condition(Condition::FilesRemoved),
+            on_gap: self.policy.get().on_gap,
+        });
+        let (rule, resume) = match action {
+            RetryAction::Repeat => return Ok(ControlFlow::Continue(query.from)),
+            RetryAction::Fail => return Err(error),
+            RetryAction::FailAsHole(PollDamage { segment, resume_offset }) => {
+                return Err(read::segment_ended_early_error(segment, 0, resume_offset));
             }
-            rule if rule == OnGap::Fail || reader == ReaderKind::Replicator => return Err(error),
-            // A file that has vanished during this run may merely be on an unmounted file system,
-            // so its messages are skipped only if their loss was accepted.
-            _ if matches!(error, PollError::Io(_)) => OnGap::SkipRepaired,
-            rule => rule,
+            RetryAction::Skip { rule, damage } => (rule, damage.resume_offset),
         };
         if self.files.accepted_losses.resume_offset(rule, wanted, resume, end).is_none() {
             let lost = wanted.unwrap_or(resume.unwrap_or(end).saturating_sub(1));

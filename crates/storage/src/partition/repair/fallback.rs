@@ -11,7 +11,8 @@ use super::{RepairOutcome, Repairer};
 use crate::condition::Operation;
 use crate::error::PollError;
 use crate::partition::files::PollDamage;
-use crate::read::{self, PollQuery, Polled, ReaderKind};
+use crate::partition::poll_retry::FailedPoll;
+use crate::read::{self, Polled, ReaderKind};
 use crate::repair_source::SourceError;
 use crate::resources::BytesOf;
 use crate::signal::run_with_deadline;
@@ -21,15 +22,13 @@ use crate::tier::remote::RemoteLog;
 const DAMAGE_RECORDING_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<P: Platform> Repairer<P> {
-    /// Reports the damage that a poll from offset `wanted` has found, and serves the poll from
-    /// another copy.
+    /// Reports the damage that `poll` has found, and serves it from another copy.
     ///
-    /// For a lookup by time, `wanted` is `None` and nothing is served. The call then only waits for
-    /// a repair attempt, unless the bucket has the damaged batches.
-    pub(crate) async fn poll_other_copy(
+    /// For a lookup by time, nothing is served. The call then only waits for a repair attempt,
+    /// unless the bucket has the damaged batches.
+    pub(in crate::partition) async fn poll_other_copy(
         self: &Rc<Self>,
-        poll: (PollQuery, ReaderKind),
-        (wanted, end): (Option<u64>, u64),
+        poll: &FailedPoll,
         error: &PollError,
     ) -> Result<Option<Polled<BytesOf<P>>>, PollError> {
         let Some(PollDamage { segment, resume_offset: resume }) =
@@ -37,6 +36,7 @@ impl<P: Platform> Repairer<P> {
         else {
             return Ok(None);
         };
+        let (wanted, end) = (poll.wanted_offset(), poll.readable.end);
         let offset = wanted.unwrap_or(segment.min(resume.unwrap_or(end).saturating_sub(1)));
         let offsets = offset..resume.unwrap_or(end);
         let has_source = self.sources().next().is_some();
@@ -63,10 +63,10 @@ impl<P: Platform> Repairer<P> {
             // waiting for this read.
             let _permit = log
                 .shared
-                .acquire_source_poll_permits(usize::from(poll.1 != ReaderKind::Replicator))
+                .acquire_source_poll_permits(usize::from(poll.reader != ReaderKind::Replicator))
                 .await;
             let mut gap = GapFetcher::new(self, offsets.clone());
-            if poll.1 == ReaderKind::Replicator {
+            if poll.reader == ReaderKind::Replicator {
                 // A replicator falls back only to the bucket. Otherwise two replicas that are each
                 // other's source would pass the read back and forth.
                 gap.restrict_to(SourceKind::Bucket);
@@ -75,8 +75,8 @@ impl<P: Platform> Repairer<P> {
                 (Ok(batches), _) => Some(read::serve_from_fetched_batches(
                     log,
                     &batches,
-                    poll.0,
-                    poll.1,
+                    poll.query,
+                    poll.reader,
                     offset..end,
                 )),
                 // Return the source's error instead of the file's, because an unavailable source
