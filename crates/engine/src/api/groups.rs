@@ -142,8 +142,10 @@ impl Groups {
                     query.commit.is_some(),
                 )
             }
-            Err(None) => MemberPoll::refused(GroupPollError::Poll(PollError::UnknownPartition(id))),
-            Err(Some(error)) => MemberPoll::refused(error.into()),
+            Err(Refusal::UnknownPartition) => {
+                MemberPoll::refused(GroupPollError::Poll(PollError::UnknownPartition(id)))
+            }
+            Err(Refusal::Group(error)) => MemberPoll::refused(error.into()),
         }
     }
 
@@ -164,34 +166,35 @@ impl Groups {
             Ok((member_call, ())) => {
                 MemberStore::new(member_call, offset, send_request(id, member.group.consumer()))
             }
-            Err(None) => {
+            Err(Refusal::UnknownPartition) => {
                 let why = OffsetError::Unavailable(Unavailable::UnknownPartition(id));
                 MemberStore::refused(GroupOffsetError::Offset(why))
             }
-            Err(Some(error)) => MemberStore::refused(error.into()),
+            Err(Refusal::Group(error)) => MemberStore::refused(error.into()),
         }
     }
 
-    /// Checks that the member may make a call. The error is `None` if the topic has no such partition.
+    /// Checks that the member may make a call.
     fn authorize_member_call<T>(
         &self,
         member: Member,
         partition: u32,
         authorize: impl FnOnce(&PartitionFastPathSlot) -> Result<(OwnershipEpoch, T), GroupError>,
-    ) -> Result<(AuthorizedMemberCall, T), Option<GroupError>> {
+    ) -> Result<(AuthorizedMemberCall, T), Refusal> {
         let (catalog, Member { group, client }) = (&self.control.catalog, member);
         let slot = PartitionFastPathSlot::get_cached_or_find(
             (catalog.instance_id(), group, partition),
             || {
                 let model = catalog.model();
-                let roster = model.roster(group).ok_or(Some(GroupError::Unknown(group)))?;
+                let roster =
+                    model.roster(group).ok_or(Refusal::Group(GroupError::Unknown(group)))?;
                 model
                     .has_partition(group.partition(partition))
                     .then(|| roster.fast_path_slot(partition))
-                    .ok_or(None::<GroupError>)
+                    .ok_or(Refusal::UnknownPartition)
             },
         )?;
-        let (ownership_epoch, output) = authorize(&slot)?;
+        let (ownership_epoch, output) = authorize(&slot).map_err(Refusal::Group)?;
         Ok((AuthorizedMemberCall { partition_slot: slot, client, ownership_epoch }, output))
     }
 
@@ -205,4 +208,10 @@ impl Groups {
         let model = self.control.catalog.model();
         operation(model.roster(group).ok_or(GroupError::Unknown(group))?)
     }
+}
+
+/// Why a member may not make a call.
+enum Refusal {
+    UnknownPartition,
+    Group(GroupError),
 }

@@ -55,10 +55,16 @@ struct QuarantinedFile {
 /// A run of intact batches whose offsets and file positions are consecutive.
 #[derive(Debug, Default)]
 struct ContiguousBatchRun {
-    /// A sparse index of base offsets and file positions. It always includes the first batch.
-    offset_to_position_index: Vec<(u64, u64)>,
-    /// The offset and the file position after the last batch.
-    end_offset_and_position: (u64, u64),
+    /// A sparse index of the batches' starts. It always includes the first batch.
+    index: Vec<BatchBoundary>,
+    end: BatchBoundary,
+}
+
+/// The start or the end of a batch.
+#[derive(Debug, Default, Clone, Copy, PartialEq)]
+struct BatchBoundary {
+    offset: u64,
+    position: u64,
 }
 
 /// Identifies a batch that the caller of [`Quarantine::read`] knows to be valid.
@@ -164,25 +170,21 @@ impl Quarantine {
             let runs = self.batch_runs_by_file.entry(key.clone()).or_default();
             reader.for_each_intact_batch(id, |at, _, batch| {
                 let header = batch.header();
-                let start = (header.base_offset, at);
-                let mut run =
-                    runs.pop_if(|run| run.end_offset_and_position == start).unwrap_or_default();
-                if run
-                    .offset_to_position_index
-                    .last()
-                    .is_none_or(|last| at - last.1 >= INDEX_STEP_BYTES)
-                {
-                    run.offset_to_position_index.push(start);
+                let start = BatchBoundary { offset: header.base_offset, position: at };
+                let mut run = runs.pop_if(|run| run.end == start).unwrap_or_default();
+                if run.index.last().is_none_or(|last| at - last.position >= INDEX_STEP_BYTES) {
+                    run.index.push(start);
                     self.index_entry_count += 1;
                 }
-                run.end_offset_and_position =
-                    (header.end_offset().unwrap_or(u64::MAX), at + header.batch_length);
+                run.end = BatchBoundary {
+                    offset: header.end_offset().unwrap_or(u64::MAX),
+                    position: at + header.batch_length,
+                };
                 runs.push(run);
             })?;
         }
         let may_prove = |run: &&ContiguousBatchRun| {
-            offset.max(run.offset_to_position_index[0].0) < end
-                && end <= run.end_offset_and_position.0
+            offset.max(run.index[0].offset) < end && end <= run.end.offset
         };
         for run in self.batch_runs_by_file[&key].iter().filter(may_prove) {
             let (last_at, last) = reader.find_batch_by_offset(run, end - 1)?;
@@ -302,9 +304,9 @@ impl QuarantineReader {
         run: &ContiguousBatchRun,
         offset: u64,
     ) -> io::Result<(u64, BatchHeader)> {
-        let mut at = run.offset_to_position_index
-            [run.offset_to_position_index.partition_point(|it| it.0 <= offset).saturating_sub(1)]
-        .1;
+        let mut at = run.index
+            [run.index.partition_point(|it| it.offset <= offset).saturating_sub(1)]
+        .position;
         loop {
             let header = self.read_header_at(at)?.ok_or(io::ErrorKind::InvalidData)?;
             if header.end_offset() > Some(offset) {

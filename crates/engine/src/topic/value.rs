@@ -39,7 +39,7 @@ impl TopicOption {
                 parse_flag(value).map(OptionValue::Flag)
             }
             TopicOption::Durability | TopicOption::ConsumerOffsetDurability => {
-                parse_durability_is_persisted(value).map(OptionValue::Flag)
+                parse_durability(value)
             }
             TopicOption::MessageExpiry => parse_expiry_us(value).map(server_default_if_zero),
             TopicOption::MaxTopicSize => parse_topic_size(value).map(server_default_if_zero),
@@ -106,11 +106,14 @@ fn parse_flag(value: HeaderValue<'_>) -> Option<bool> {
     }
 }
 
-fn parse_durability_is_persisted(value: HeaderValue<'_>) -> Option<bool> {
+/// The flag is set for `persisted`.
+fn parse_durability(value: HeaderValue<'_>) -> Option<OptionValue> {
     match value {
-        HeaderValue::String(text) if text.eq_ignore_ascii_case(DURABILITY_PERSISTED) => Some(true),
+        HeaderValue::String(text) if text.eq_ignore_ascii_case(DURABILITY_PERSISTED) => {
+            Some(OptionValue::Flag(true))
+        }
         HeaderValue::String(text) if text.eq_ignore_ascii_case(DURABILITY_REPLICATED) => {
-            Some(false)
+            Some(OptionValue::Flag(false))
         }
         _ => None,
     }

@@ -162,11 +162,11 @@ impl Client {
         batch: UnsentBatch,
         ack: Ack,
     ) -> AppendCall {
-        self.append_or_return_batch(partition, batch, ack).call
+        self.submit_append(partition, batch, ack).call
     }
 
     /// [`Client::append_via`] the mailbox, for a call that stays on this thread.
-    pub(super) fn append_or_return_batch(
+    pub(super) fn submit_append(
         &self,
         partition: PartitionId,
         batch: UnsentBatch,

@@ -50,7 +50,7 @@ impl PreparedAppend {
 
     /// Queues the append if there is capacity now.
     pub fn try_send(self, client: &Client) -> Attempt {
-        match client.append_or_return_batch(self.partition, self.batch, self.ack) {
+        match client.submit_append(self.partition, self.batch, self.ack) {
             Submission { call, unsent: Some(batch) }
                 if matches!(call.refusal(), Some(AppendError::Busy)) =>
             {
