@@ -141,7 +141,9 @@ pub(crate) fn run_doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> 
     let interrupt = Interrupt::on_signals()?;
     let work_dir = Place::create_in(&args.dir, false)?;
     work_dir.earlier_run_notices().iter().for_each(print_notice_unwrapped);
+    let progress = corelog_cli::progress::ProgressLine::start("doctor");
     let diagnosis = doctor::diagnose_machine(&args.dir, &work_dir, &interrupt);
+    drop(progress);
     interrupt.check().map_err(RunError::from)?;
     match args.json {
         true => print_json(&diagnosis.to_json())?,
