@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Injects faults into a cluster while the released Rust SDK uses it; see docs/testing.md. Fails if anything
-# acknowledged is lost, if a healthy majority stops serving, or if the nodes diverge.
+# Injects faults into a cluster while the released Rust SDK uses it; see crates/broker/interop/README.md. Fails if
+# anything acknowledged is lost, if a healthy majority stops serving, or if the nodes diverge.
 # Usage: scripts/cluster-faults.sh [OPTIONS] [FAULTS [SEED]]; --help lists the options.
 #        scripts/cluster-faults.sh --canary [FAULTS [SEED]] succeeds only if each planted bug is caught.
 set -euo pipefail

@@ -5,8 +5,8 @@
 # replays it, and leaves the data in target/rot.
 #
 # "matrix" runs the damage matrix of a tiered broker instead (crates/broker/tests/system/matrix). CASES is "all"
-# (the default), "singles", "pairs", a sample size or a case's name. CORELOG_BIN names a directory with
-# the programs to test; by default they are built with the release profile.
+# (the default), "singles", "pairs", a sample size, a case's name, or one target or damage, such as "users" or
+# "emptied". CORELOG_BIN names a directory with the programs to test; by default they are built with the release profile.
 set -eu
 cd "$(dirname "$0")/.."
 if [ "${1:-}" = matrix ] && [ $# -le 3 ]; then

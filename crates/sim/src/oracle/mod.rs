@@ -1,7 +1,7 @@
 //! The oracle: a model of the guarantees of one partition. It is based on the documented contract
 //! and shares no logic with the implementation.
 //!
-//! | guarantee (docs/architecture.md, docs/durability.md) | checked in |
+//! | guarantee (crates/README.md, docs/durability.md) | checked in |
 //! | --- | --- |
 //! | an acknowledged batch keeps its offset and timestamp; batches are stored in call order | [`Oracle::record_ack`] |
 //! | offsets and timestamps increase, without overlap, and are never reused | [`Oracle::record_ack`] |
