@@ -20,7 +20,9 @@ pub fn script(program: Command, shell: Shell) -> String {
 
 /// The commands below `parent`, without their options, as `man` takes them.
 fn command_names_of(parent: &Command) -> Vec<Command> {
-    parent.get_subcommands().map(|it| name_only(it).subcommands(command_names_of(it))).collect()
+    // Fish would take the `man` that has been typed for this one, and offer nothing.
+    let commands = parent.get_subcommands().filter(|it| it.get_name() != "man");
+    commands.map(|it| name_only(it).subcommands(command_names_of(it))).collect()
 }
 
 fn name_only(command: &Command) -> Command {

@@ -57,11 +57,11 @@ impl Help {
 }
 
 /// Asserts that after each command, bash completes all of its options and subcommands, and
-/// after `man` the commands.
+/// after `man` the other commands.
 pub fn assert_bash_completes_every_command(program: &str) {
     let name = Path::new(program).file_name().unwrap().display();
     let mut commands = Help::of_all_commands(program);
-    let subcommands = commands[0].subcommands.clone();
+    let subcommands = commands[0].subcommands.iter().filter(|it| *it != "man").cloned().collect();
     commands.push(Help { command: "man".to_owned(), options: Vec::new(), subcommands });
     let mut script = output_of(program, "completions bash");
     // Call the function that is registered for the program, as bash does for an empty last word.

@@ -85,7 +85,9 @@ fn build_command(
         true => "--help lists all options, with their defaults and environment variables.\n\n",
         false => "",
     };
-    let tuning = if subcommand.tuning_options.is_empty() { "" } else { TUNING_NOTE };
+    let is_unlisted =
+        |arg: &Arg| arg.is_hide_set() && subcommand.uses_option(arg.get_id().as_str());
+    let tuning = if options.iter().any(is_unlisted) { TUNING_NOTE } else { "" };
     let paragraphs = [*details, tuning].into_iter().filter(|text| !text.is_empty());
     let details: String = paragraphs.map(|text| format!("{text}\n\n")).collect();
     Command::new(subcommand.name())

@@ -18,11 +18,9 @@ pub(super) struct Subcommand {
     pub(super) details: &'static str,
     /// Example command lines for the help. Each must fit in 80 columns.
     pub(super) examples: &'static str,
-    /// The keys of the options that the command's help lists. A key that ends in `*` is a prefix.
-    listed_options: &'static [&'static str],
-    /// The keys of further options of the server that apply while the command has the data
-    /// directory open. They are rarely needed, so the help only mentions them.
-    pub(super) tuning_options: &'static [&'static str],
+    /// The keys of the options that the command uses, as space-separated lists. A key that ends in
+    /// `*` is a prefix.
+    applicable_option_key_patterns: &'static [&'static str],
     pub(super) args: fn() -> Vec<Arg>,
 }
 
@@ -48,16 +46,18 @@ impl Subcommand {
 
     /// True if the option with this key can change what the command does.
     pub(super) fn uses_option(&self, key: &str) -> bool {
-        self.lists_option(key) || self.tuning_options.iter().any(|list| is_listed(list, key))
+        self.applicable_option_key_patterns.iter().any(|list| is_listed(list, key))
     }
 
+    /// True if the command's help lists the option with this key.
     pub(super) fn lists_option(&self, key: &str) -> bool {
-        self.listed_options.iter().any(|list| is_listed(list, key))
+        let mut lists = self.applicable_option_key_patterns.iter();
+        lists.any(|list| !TUNING_LISTS.contains(list) && is_listed(list, key))
     }
 
     /// True for the server, and for a command that takes all of its options.
     pub(super) fn lists_all_options(&self) -> bool {
-        self.listed_options == [ALL_OPTIONS]
+        self.applicable_option_key_patterns == [ALL_OPTIONS]
     }
 }
 
@@ -70,6 +70,9 @@ const ENGINE_OPTIONS: &str = "shards cpus pin memory_limit prefault direct_io ru
 /// The additional options of a command that opens a data directory and writes to its bucket.
 const TIERING_OPTIONS: &str =
     "journal tier_local_* tier_seal_after tier_delete_after tier_cache_bytes";
+const TIER_READ_OPTIONS: &str = "tier_cache_bytes";
+/// The lists whose options are rarely needed, so that a command's help only mentions them.
+const TUNING_LISTS: [&str; 4] = [ENGINE_OPTIONS, TIERING_OPTIONS, TIER_READ_OPTIONS, LOG_OPTIONS];
 /// The options of a command that connects to a running node.
 const CLUSTER_ADMIN_OPTIONS: &str = "config cluster_listen cluster_advertise cluster_secret_file \
                     cluster_second_secret_file cluster_tls_ca";
@@ -97,8 +100,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         examples: "CORELOG_ROOT_PASSWORD=iggy corelog-broker --data data\n\
                    corelog-broker --data data --tls-cert cert.pem --tls-key key.pem\n\
                    corelog-broker backup --data data monday",
-        listed_options: &[ALL_OPTIONS],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[ALL_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -109,8 +111,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
                   of the backup. With tiering, first run `corelog-broker tier take-over` there.",
         examples: "corelog-broker backup --data data monday\n\
                    corelog-broker backup --config broker.toml --self-contained monday",
-        listed_options: &[DATA_DIR_OPTIONS, "tier"],
-        tuning_options: &[ENGINE_OPTIONS, LOG_OPTIONS],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier", ENGINE_OPTIONS, LOG_OPTIONS],
         args: || vec![
             Arg::new("destination").value_name("DEST").required(true)
                 .value_parser(value_parser!(PathBuf)).help("A new or empty directory"),
@@ -123,8 +124,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "The command waits for the result, and fails if damage remains. To check a \
                   stopped directory, use `corelog-dump verify`.",
         examples: "corelog-broker scrub --data data",
-        listed_options: &[DATA_DIR_OPTIONS],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -134,8 +134,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
                   options. Otherwise this command opens the directory.",
         examples: "corelog-broker losses --data data --full\n\
                    corelog-broker losses --data data --accept all",
-        listed_options: &[DATA_DIR_OPTIONS, "tier"],
-        tuning_options: &[ENGINE_OPTIONS, "tier_cache_bytes"],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier", ENGINE_OPTIONS, TIER_READ_OPTIONS],
         args: || vec![
             boolean_flag("full", "Verify every message, including the evicted ones, not only known damage"),
             Arg::new("accept").long("accept").value_name("ID").num_args(1..).value_delimiter(',')
@@ -151,8 +150,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "Use this on a stopped directory whose catalog is lost or outdated, or to import \
                   an Iggy server's data.",
         examples: "corelog-broker rebuild-catalog --data data",
-        listed_options: &[DATA_DIR_OPTIONS],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS],
         args: || vec![
             Arg::new("durability").value_name("DURABILITY").value_parser(DURABILITIES).ignore_case(true)
                 .default_value("persisted").help("The durability of the adopted topics"),
@@ -165,8 +163,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
                   node with its --config, or with --cluster-listen and --cluster-secret-file.",
         examples: "corelog-broker cluster init --config node1.toml\n\
                    corelog-broker cluster add node2.example:8100 --config node1.toml",
-        listed_options: &[],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -174,8 +171,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Print the members, the leader and each node's progress",
         details: "",
         examples: "corelog-broker cluster status --config node1.toml",
-        listed_options: &[CLUSTER_ADMIN_OPTIONS],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -183,8 +179,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Create a cluster whose only member is this node",
         details: "The node keeps its data. Run this once, on one node, and then add the others.",
         examples: "corelog-broker cluster init --config node1.toml",
-        listed_options: &[CLUSTER_ADMIN_OPTIONS],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -192,8 +187,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Add a running node that has an empty data directory",
         details: "",
         examples: "corelog-broker cluster add node2.example:8100 --config node1.toml",
-        listed_options: &[CLUSTER_ADMIN_OPTIONS],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
         args: || vec![address_arg()],
     },
     Subcommand {
@@ -202,8 +196,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "Stop it afterwards, but keep its directory until `corelog-broker scrub` succeeds \
                   on the other nodes.",
         examples: "corelog-broker cluster remove node3.example:8100 --config node1.toml",
-        listed_options: &[CLUSTER_ADMIN_OPTIONS],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
         args: || vec![node_arg()],
     },
     Subcommand {
@@ -211,8 +204,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Replace a member with a running, empty node",
         details: "",
         examples: "corelog-broker cluster replace node3:8100 node4:8100 --config node1.toml",
-        listed_options: &[CLUSTER_ADMIN_OPTIONS],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
         args: || vec![node_arg(), address_arg()],
     },
     Subcommand {
@@ -220,8 +212,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Raise the cluster to the highest level that all members support",
         details: "Afterwards, no node can roll back to a release without that level.",
         examples: "corelog-broker cluster upgrade --config node1.toml",
-        listed_options: &[CLUSTER_ADMIN_OPTIONS],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -230,8 +221,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "The new password comes from CORELOG_ROOT_PASSWORD or --root-password-file.",
         examples: "corelog-broker cluster reset-password --config node1.toml \\\n    \
                    --root-password-file new-password",
-        listed_options: &[CLUSTER_ADMIN_OPTIONS, "root_password_file"],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS, "root_password_file"],
         args: Vec::new,
     },
     Subcommand {
@@ -239,8 +229,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Continue with this node alone after a majority is lost",
         details: "Messages that only the other nodes had are lost. Read docs/cluster.md first.",
         examples: "corelog-broker cluster force-init --config node1.toml",
-        listed_options: &[CLUSTER_ADMIN_OPTIONS],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -249,8 +238,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "",
         examples: "corelog-broker tier hand-over --data data --tier s3://logs/node1\n\
                    corelog-broker tier restore --data new --tier s3://logs/node1",
-        listed_options: &[],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[],
         args: Vec::new,
     },
     Subcommand {
@@ -259,8 +247,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "The data directory must be new or empty. The command prints where each log ends. \
                   The former node can then no longer write to the bucket.",
         examples: "corelog-broker tier restore --data new --tier s3://logs/node1",
-        listed_options: &[DATA_DIR_OPTIONS, "tier journal"],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier journal"],
         args: || vec![
             boolean_flag("read-only", "Rehearse: neither this command nor a broker on the new directory writes to the bucket"),
         ],
@@ -271,8 +258,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "Use this for a backup or a fenced directory. It adopts what only the bucket has, \
                   and changes nothing if the two have diverged.",
         examples: "corelog-broker tier take-over --data data --tier s3://logs/node1",
-        listed_options: &[DATA_DIR_OPTIONS, "tier"],
-        tuning_options: &[ENGINE_OPTIONS, TIERING_OPTIONS],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier", ENGINE_OPTIONS, TIERING_OPTIONS],
         args: || vec![
             boolean_flag("keep-local", "Where the two have diverged, continue with the local messages. The bucket's are \
                                   kept there, but not served"),
@@ -284,8 +270,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "It uploads and verifies all messages, consumer offsets and users. Follow it with \
                   `corelog-broker tier restore` on the new machine.",
         examples: "corelog-broker tier hand-over --data data --tier s3://logs/node1",
-        listed_options: &[DATA_DIR_OPTIONS, "tier"],
-        tuning_options: &[ENGINE_OPTIONS, TIERING_OPTIONS, LOG_OPTIONS],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier", ENGINE_OPTIONS, TIERING_OPTIONS, LOG_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -293,8 +278,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Confirm that a copied or moved directory replaces the original",
         details: "The broker may keep running. The original must stay stopped.",
         examples: "corelog-broker tier confirm --data data",
-        listed_options: &[DATA_DIR_OPTIONS, "tier"],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier"],
         args: Vec::new,
     },
     Subcommand {
@@ -302,8 +286,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Continue in a bucket that is empty or has lost its catalog",
         details: "Restart the broker afterwards.",
         examples: "corelog-broker tier claim --data data",
-        listed_options: &[DATA_DIR_OPTIONS, "tier"],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier"],
         args: Vec::new,
     },
     Subcommand {
@@ -311,8 +294,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Keep an outdated catalog, and DELETE what only the bucket has",
         details: "This applies only after the broker has logged tier_catalog_outdated.",
         examples: "corelog-broker tier discard --data data",
-        listed_options: &[DATA_DIR_OPTIONS, "tier"],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier"],
         args: || vec![boolean_flag("yes", "Delete without a prompt")],
     },
     Subcommand {
@@ -320,8 +302,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Check the options, and print them as TOML",
         details: "It takes every option of the server. A comment names the source of each value.",
         examples: "corelog-broker print-config --config broker.toml",
-        listed_options: &[ALL_OPTIONS],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[ALL_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -329,8 +310,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Print a completion script for a shell",
         details: "",
         examples: "source <(corelog-broker completions bash)",
-        listed_options: &[],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[],
         args: || vec![
             Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell))
                 .help("The shell to generate completions for"),
@@ -341,8 +321,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Print the manual page of the program or of a command",
         details: "",
         examples: "corelog-broker man tier restore | man -l -",
-        listed_options: &[],
-        tuning_options: &[],
+        applicable_option_key_patterns: &[],
         args: || vec![
             Arg::new("command").value_name("COMMAND").num_args(1..)
                 .help("The command, such as `backup` or `tier restore`"),
@@ -358,8 +337,8 @@ mod tests {
     #[test]
     fn every_option_that_a_command_uses_exists() {
         let keys: Vec<_> = OPTIONS.iter().map(|it| it.key).chain(["config"]).collect();
-        let lists = SUBCOMMANDS.iter().flat_map(|it| [it.listed_options, it.tuning_options]);
-        for pattern in lists.flatten().flat_map(|list| list.split(' ')) {
+        let lists = SUBCOMMANDS.iter().flat_map(|it| it.applicable_option_key_patterns);
+        for pattern in lists.flat_map(|list| list.split(' ')) {
             assert!(keys.iter().any(|key| is_listed(pattern, key)), "{pattern}");
         }
     }
