@@ -406,11 +406,11 @@ impl EngineBuilder {
         let main =
             shard_main::main(endpoints, Arc::clone(&job_queues), &self.limits, settings, &panics);
         let options = self.runtime_options(&dir, floor_us, &shards, &job_queues, &panics, &events);
-        let options = RuntimeOptions { threads_max: resources.threads_for_shards(), ..options };
-        if let Some(io_threads) = options.reduced_io_threads_per_shard() {
+        let threads_max = resources.threads_for_shards();
+        if let Some(io_threads) = options.reduced_io_threads_per_shard(threads_max) {
             events.log_threads_limited(resources.threads, io_threads);
         }
-        let runtime = ShardThreads::start(options, main)?;
+        let runtime = ShardThreads::start_within(options, threads_max, main)?;
         let facts = runtime.facts().clone();
         // From here on, an early return drops this guard, which shuts the shards down.
         let guard = StopShardsOnDrop { shards: &shards, shard_threads: Some(runtime) };
@@ -595,7 +595,6 @@ impl EngineBuilder {
             prefault: self.prefault,
             memory: self.limits.memory_limits(),
             file_threads: self.limits.file_threads_for(shards.count()),
-            threads_max: usize::MAX,
             lease_timeout: self.limits.lease_patience.min(FOREVER),
             clock_floor_us,
             previous_run_us: dir.catalog_modified_us(),

@@ -28,6 +28,7 @@ use crate::fs::volume::Volumes;
 use crate::fs::writer::WriteOptions;
 use crate::glommio::executor::GlommioExecutor;
 use crate::glommio::watchdog::Heartbeat;
+use crate::io_thread_limits::IoThreadLimits;
 use crate::memory::huge_pages::PoolPages;
 use crate::platform::RealPlatform;
 use crate::runtime_selection::Runtime;
@@ -40,6 +41,7 @@ pub(crate) struct ShardSetup {
     pub(crate) placement: CpuPlacement,
     pub(crate) allowed_cpus: Vec<usize>,
     pub(crate) options: RuntimeOptions,
+    pub(crate) io_thread_limits: IoThreadLimits,
     pub(crate) file_threads: FileThreadsHandle,
     /// The heartbeat that the watchdog monitors. Only glommio executors use it.
     pub(crate) heartbeat: Arc<Heartbeat>,
@@ -159,7 +161,7 @@ fn prepare_shard<E: Executor>(mut setup: ShardSetup) -> Result<PreparedShard<E>,
 }
 
 fn start_io_workers(setup: &ShardSetup) -> Result<IoWorkers, StartError> {
-    let limits = setup.options.io_thread_limits();
+    let limits = setup.io_thread_limits;
     let cpus = placement::io_worker_cpus(setup.placement, &setup.allowed_cpus);
     let mut workers = IoWorkers::configure(limits, &cpus).map_err(StartError::Executor)?;
     workers.start_first().map_err(StartError::Thread)?;
@@ -182,7 +184,7 @@ fn run_and_shut_down<E: Executor>(shard: PreparedShard<E>, main: &ShardMain) -> 
         setup.uses_direct_io,
         setup.data_file_system.kind,
         cpus,
-        options.io_thread_limits(),
+        setup.io_thread_limits,
     );
     let known_dirs = KnownDirs::containing(&options.data_dir);
     let volumes =

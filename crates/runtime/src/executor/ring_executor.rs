@@ -38,7 +38,7 @@ impl Executor for RingExecutor {
             polling: setup.options.polling,
             epoll_io_thread_cpus: (setup.options.runtime == Runtime::Epoll)
                 .then(|| affinity::cpu_set_of(&setup.allowed_cpus)),
-            epoll_pool_threads_max: setup.options.io_thread_limits().epoll_pool_threads,
+            epoll_pool_threads_max: setup.io_thread_limits.epoll_pool_threads,
             ..ring::Options::default()
         };
         let executor = ring::Executor::new(options).map_err(StartError::Executor)?;

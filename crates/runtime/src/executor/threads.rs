@@ -64,9 +64,6 @@ pub struct RuntimeOptions {
     pub memory: MemoryLimits,
     /// The total number of file threads, which all shards share. At least one.
     pub file_threads: usize,
-    /// The number of threads that the runtime should stay within. It starts those that the shards
-    /// cannot do without in any case.
-    pub threads_max: usize,
     /// How long a shard waits at shutdown for outstanding leases before it leaks their memory.
     pub lease_timeout: Duration,
     /// The earliest wall time that a shard's clock reports.
@@ -87,14 +84,15 @@ pub struct RuntimeOptions {
 }
 
 impl RuntimeOptions {
-    /// The number of I/O threads per shard, if `threads_max` makes it lower than usual.
-    pub fn reduced_io_threads_per_shard(&self) -> Option<usize> {
-        let total = self.io_thread_limits().total(self.runtime);
+    /// The number of I/O threads per shard, if [`ShardThreads::start_within`] `threads_max` makes
+    /// it lower than usual.
+    pub fn reduced_io_threads_per_shard(&self, threads_max: usize) -> Option<usize> {
+        let total = self.io_thread_limits(threads_max).total(self.runtime);
         (total < IoThreadLimits::DEFAULT.total(self.runtime)).then_some(total)
     }
 
-    pub(crate) fn io_thread_limits(&self) -> IoThreadLimits {
-        IoThreadLimits::fit(self.threads_max, self.runtime, self.shards, self.file_threads)
+    fn io_thread_limits(&self, threads_max: usize) -> IoThreadLimits {
+        IoThreadLimits::fit(threads_max, self.runtime, self.shards, self.file_threads)
     }
 }
 
@@ -153,15 +151,26 @@ impl ShardThreads {
     /// It waits for a slow thread without a time limit. If a shard fails to start, the threads of
     /// the others have ended when this returns.
     pub fn start(options: RuntimeOptions, main: ShardMain) -> Result<ShardThreads, StartError> {
+        Self::start_within(options, usize::MAX, main)
+    }
+
+    /// Like [`ShardThreads::start`], for a runtime that should stay within `threads_max` threads.
+    /// It starts those that the shards cannot do without in any case.
+    pub fn start_within(
+        options: RuntimeOptions,
+        threads_max: usize,
+        main: ShardMain,
+    ) -> Result<ShardThreads, StartError> {
         uring::check_io_uring_support(options.runtime)?;
         let probed =
             direct_io_probe::probe(&options.data_dir, options.direct_io, options.probe_fallback)?;
-        Self::start_with_probe_result(options, main, probed)
+        Self::start_with_probe_result(options, threads_max, main, probed)
     }
 
-    /// Like [`ShardThreads::start`], with the result of an earlier O_DIRECT probe.
+    /// Like [`ShardThreads::start_within`], with the result of an earlier O_DIRECT probe.
     pub(crate) fn start_with_probe_result(
         options: RuntimeOptions,
+        threads_max: usize,
         main: ShardMain,
         probed: DirectIoProbeResult,
     ) -> Result<ShardThreads, StartError> {
@@ -188,6 +197,7 @@ impl ShardThreads {
             placement,
             allowed_cpus: allowed.clone(),
             options: options.clone(),
+            io_thread_limits: options.io_thread_limits(threads_max),
             file_threads: ops.clone(),
             heartbeat: Arc::default(),
             uses_direct_io: probed.accepts_o_direct,

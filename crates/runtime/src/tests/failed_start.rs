@@ -52,6 +52,7 @@ fn a_glommio_executor_that_cannot_open_the_probe_file_frees_its_pool() {
     let already_closed = Weak::new();
     for direct_io_probe_file in [Arc::downgrade(&unwritable), already_closed] {
         let mut setup = ShardSetup {
+            io_thread_limits: crate::io_thread_limits::IoThreadLimits::DEFAULT,
             shard_index: 0,
             placement: CpuPlacement::Unpinned,
             allowed_cpus: Vec::new(),

@@ -82,7 +82,7 @@ fn opening_a_fifo_or_directory_is_refused() {
                 }
             }
         });
-        let threads = ShardThreads::start_with_probe_result(options, main, probed)
+        let threads = ShardThreads::start_with_probe_result(options, usize::MAX, main, probed)
             .expect("the runtime starts");
         assert_eq!(threads.join(), [ShardExit::Clean]);
     });

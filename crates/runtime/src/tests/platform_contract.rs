@@ -27,9 +27,13 @@ fn buffered_io_satisfies_the_platform_contract() {
         });
         let probed =
             direct_io_probe::probe_buffered(&dir, |_, _| None).expect("the directory is writable");
-        let threads =
-            ShardThreads::start_with_probe_result(options(runtime, &dir, 1), main, probed)
-                .expect("the runtime starts");
+        let threads = ShardThreads::start_with_probe_result(
+            options(runtime, &dir, 1),
+            usize::MAX,
+            main,
+            probed,
+        )
+        .expect("the runtime starts");
         assert_eq!(threads.join(), [ShardExit::Clean]);
     });
 }
