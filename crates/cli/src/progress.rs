@@ -18,6 +18,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use indicatif::{FormattedDuration, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use rustix::process::getpgrp;
 
 use crate::units::HumanBytes;
 
@@ -320,6 +321,10 @@ impl Line {
     fn draw(&mut self) {
         let now = Instant::now();
         if self.is_output_within_line || now - self.last_output < QUIET_TIME {
+            return;
+        }
+        // A background job would draw over the prompt, or over another command's output.
+        if rustix::termios::tcgetpgrp(io::stderr()).is_ok_and(|group| group != getpgrp()) {
             return;
         }
         let text = format!("{}\n{}", self.text(now), self.status.note);
