@@ -2,6 +2,8 @@
 # The checks that a release must pass in addition to .ci/run, which installs all prerequisites except those below.
 # It skips the steps that have passed on this commit, unless the tree has changes or target/release-steps is removed.
 # Usage: scripts/test-release.sh [MINUTES OF SIMULATION]
+# With CORELOG_STEPS, a regular expression, it runs only the steps whose titles match. All steps take hours, so
+# several such runs can share them. A last run without the variable then shows that none is missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/steps.sh
@@ -14,7 +16,9 @@ passed=target/release-steps/$(git rev-parse HEAD)
 mkdir -p target/release-steps
 
 once() {
-  if grep -qsxF -- "$*" "$passed"; then
+  if ! [[ $current =~ ${CORELOG_STEPS:-.} ]]; then
+    printf 'NOT SELECTED: %s\n' "$*"
+  elif grep -qsxF -- "$*" "$passed"; then
     printf 'passed before: %s\n' "$*"
   else
     run "$@"
