@@ -184,10 +184,18 @@ fn swapped_segments_at_the_end_of_the_log_are_left_to_the_operator() {
     fs::write(&logs[1], &first.bytes).expect("written");
     let path = scratch.path().to_str().expect("UTF-8");
     let out = dump(["repair", "--apply", path]).expect_exit(1).out;
-    assert!(out.contains("depends on a misplaced file") && out.contains("move one of"), "{out}");
+    assert!(
+        out.contains("depends on a misplaced file") && out.contains("exchange the names"),
+        "{out}"
+    );
     assert_eq!(fs::read(manifest_path).expect("read"), manifest);
 
-    fs::rename(&logs[1], scratch.path().join("moved")).expect("moved");
+    let spare = scratch.path().join("spare");
+    for (from, to) in [(&logs[0], &spare), (&logs[1], &logs[0]), (&spare, &logs[1])] {
+        fs::rename(from, to).expect("renamed");
+    }
     dump(["repair", "--apply", path]).expect_exit(0);
+    dump(["verify", path]).expect_exit(0);
+    assert_eq!(fs::read(&logs[0]).expect("read"), first.bytes);
     assert_eq!(fs::read(&logs[1]).expect("read"), second.bytes);
 }

@@ -101,7 +101,7 @@ pub(crate) struct RepairPlan {
 pub(crate) enum Deferral {
     /// The broker can restore the damaged data from the bucket.
     ToBroker,
-    /// The end of the log depends on a misplaced file, which the operator must move.
+    /// The end of the log depends on a misplaced file, which the operator must rename or move.
     ToOperator,
 }
 
@@ -413,19 +413,23 @@ impl RepairPlan {
     /// another damaged file. Installing that segment could overwrite the other file before its
     /// batches are salvaged. `names` has the offsets in the names of all damaged files.
     fn take_replacements_with_name_conflicts(&mut self, names: &[u64]) -> Vec<FileReplacement> {
-        let has_name_conflict = |replacement: &FileReplacement| {
-            let mut starts = replacement.salvaged_runs.iter().map(|run| run.offsets.start);
-            starts.any(|start| start != replacement.offset_in_name && names.contains(&start))
+        let taken_name = |file: &FileReplacement| {
+            let mut starts = file.salvaged_runs.iter().map(|run| run.offsets.start);
+            starts.find(|start| *start != file.offset_in_name && names.contains(start))
         };
-        let conflicting: Vec<FileReplacement>;
-        (conflicting, self.replacements) =
-            std::mem::take(&mut self.replacements).into_iter().partition(has_name_conflict);
-        self.unresolved_problems.extend(conflicting.iter().map(|replacement| {
-            let path = EscapedPath(&replacement.path);
-            format!(
-                "{path}: left unchanged: its batches need the name of another damaged file; move \
-                 one of the two out of the directory and run again"
-            )
+        let conflicting =
+            Vec::from_iter(self.replacements.extract_if(.., |file| taken_name(file).is_some()));
+        self.unresolved_problems.extend(conflicting.iter().filter_map(|file| {
+            let (path, taken) = (EscapedPath(&file.path), taken_name(file)?);
+            let remedy = match file.salvaged_runs[0].offsets.start == taken {
+                true => "exchange the names of the two files once",
+                false => "move that file out of the directory, which gives up any messages in it,",
+            };
+            let name = segment_file_name(taken);
+            Some(format!(
+                "{path}: left unchanged: its batches need the name of the damaged file {name}; \
+                 {remedy} and run again"
+            ))
         }));
         conflicting
     }
