@@ -322,12 +322,10 @@ impl Broker {
         let pending_node = config.cluster.listen.zip(credentials).map(bind).transpose()?;
         let builder =
             tier.iter().cloned().fold(config.engine_builder(resources), EngineBuilder::tier);
-        let report_to_probes =
-            metrics_server.as_ref().map(MetricsServer::recovery_progress_callback);
-        let builder = builder.on_progress(move |opening| {
-            report_to_probes.iter().try_for_each(|report| report(opening))?;
-            backup::progress::report_opening(opening)
-        });
+        let builder = metrics_server
+            .iter()
+            .map(MetricsServer::recovery_progress_callback)
+            .fold(builder, EngineBuilder::on_progress);
         let is_new = auto_journal::is_new_data_dir(&config.data);
         let on_demand = config.may_start_journal_on_demand();
         let open = || builder.journal_on_demand(on_demand).open();

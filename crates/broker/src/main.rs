@@ -403,9 +403,8 @@ fn run_command(
 fn serve(settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
     settings.log_warnings();
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
-    let mut broker = with_progress_among_logs("starting", settings.log_format, || {
-        Broker::start(settings.broker)
-    })?;
+    // A server has no progress line, because it must not wait for a stalled terminal.
+    let mut broker = Broker::start(settings.broker)?;
     if let Some(password) = broker.made_password() {
         eprintln!(
             "corelog-broker: {PASSWORD_VARIABLE} is not set and no password is stored. Save this \
@@ -422,9 +421,7 @@ fn serve(settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
         // The broker logs a failed reload and keeps the previous certificate.
         let _ = broker.reload_tls();
     }
-    with_progress_among_logs("stopping", settings.log_format, || {
-        broker.drain(settings.stop_timeout, || signals.pending().any(|signal| signal != SIGHUP));
-        broker.stop()
-    })?;
+    broker.drain(settings.stop_timeout, || signals.pending().any(|signal| signal != SIGHUP));
+    broker.stop()?;
     Ok(())
 }

@@ -4,6 +4,8 @@
 //! [`report`] or [`watch`], which do nothing without a line, so a library may call them too.
 //! Other output goes through [`hide_while`], [`Stderr`] or [`stdout`], which clear the line first.
 //!
+//! Drawing waits for a stalled terminal, and so do these functions. A server must hold no line.
+//!
 //! The line holds only the program's own words and numbers, never a name or a path.
 
 use std::collections::VecDeque;
@@ -256,8 +258,23 @@ struct Line {
     last_output: Instant,
     /// Whether other output has ended within a line, which drawing would erase.
     is_output_within_line: bool,
-    /// What is on the terminal. Dropping it clears that.
-    drawn: Option<ProgressBar>,
+    drawn: Option<Drawn>,
+}
+
+/// What is on the terminal. Dropping it clears that.
+struct Drawn(ProgressBar);
+
+impl Drop for Drawn {
+    fn drop(&mut self) {
+        // After a move to the background, the last lines are no longer this command's.
+        if is_background_job() {
+            self.0.set_draw_target(ProgressDrawTarget::hidden());
+        }
+    }
+}
+
+fn is_background_job() -> bool {
+    rustix::termios::tcgetpgrp(io::stderr()).is_ok_and(|group| group != getpgrp())
 }
 
 impl Line {
@@ -324,13 +341,14 @@ impl Line {
             return;
         }
         // A background job would draw over the prompt, or over another command's output.
-        if rustix::termios::tcgetpgrp(io::stderr()).is_ok_and(|group| group != getpgrp()) {
+        if is_background_job() {
+            self.drawn = None;
             return;
         }
         let text = format!("{}\n{}", self.text(now), self.status.note);
-        let bar = self.drawn.get_or_insert_with(|| {
+        let Drawn(bar) = self.drawn.get_or_insert_with(|| {
             let style = ProgressStyle::with_template("{msg}").expect("the template is valid");
-            ProgressBar::no_length().with_style(style)
+            Drawn(ProgressBar::no_length().with_style(style))
         });
         bar.set_message(text.trim_end().to_owned());
     }

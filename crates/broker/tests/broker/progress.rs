@@ -10,6 +10,7 @@ use corelog_testkit::broker::{Launcher, Process};
 use corelog_testkit::fifo::BlockingFile;
 use corelog_testkit::terminal::{ERASE_LINE, Terminal};
 use corelog_testkit::wait::until;
+use rustix::termios::{Action, tcflow};
 
 use crate::launch::{broker_launcher, launcher_without_args, log_in, temp_dir};
 use crate::messages::{create_test_topic, options_block, partition_selector, send};
@@ -110,4 +111,13 @@ fn a_backup_shows_how_much_the_broker_has_saved() {
     drop(stall);
     backup.wait().assert_success();
     assert!(lasting_text(terminal).starts_with("backup complete: "));
+}
+
+#[test]
+fn a_broker_stops_although_its_terminal_is_stalled() {
+    let (dir, terminal) = (temp_dir(), Terminal::open());
+    let redirect = format!("exec 2>{}", terminal.path().display());
+    let broker = broker_launcher(&dir).env("TERM", "xterm").with_shell_setup(&redirect).start();
+    tcflow(terminal.device(), Action::OOff).unwrap();
+    broker.terminate();
 }
