@@ -40,7 +40,7 @@ Examples:
   corelog-bench run --dir /mnt/disk/bench --json a.json --html a.html
   corelog-bench run mixed --duration 30s --rate 200MB/s
 
---help also lists the options for shards, rounds, the journal and topics.";
+-h omits the options for shards, rounds, the journal and topics; --help has all.";
 
 pub(super) const RAW_IO_BASELINE_EXAMPLES: &str = "\
 Examples:
@@ -50,7 +50,7 @@ pub(super) const CRASH_EXAMPLES: &str = "\
 Examples:
   corelog-bench crash --dir /mnt/disk/bench --lives 100 --journal
 
---help also lists the tuning and topic options.";
+-h omits the tuning and topic options; --help has all.";
 
 pub(super) const VERIFY_EXAMPLES: &str = "\
 Examples:

@@ -30,6 +30,7 @@ pub(super) struct Disks(Arc<Mutex<Volumes>>);
 
 impl Disks {
     pub(super) fn of_data_dir(data: &Path) -> Disks {
+        let data = &std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
         let cluster = data.join(names::CLUSTER_DIR);
         let with_partitions = vec![data.to_owned(), cluster.join(names::ENTRY_LOG_DIR)];
         Disks(Arc::new(Mutex::new(Volumes::new(with_partitions, vec![data.to_owned(), cluster]))))

@@ -55,8 +55,10 @@ struct Escaped<'a>(&'a [u8]);
 impl Display for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.utf8_chunks().try_for_each(|chunk| {
-            let quoted = format!("{:?}", chunk.valid());
-            write!(f, "{}{}", &quoted[1..quoted.len() - 1], chunk.invalid().escape_ascii())
+            // `str::escape_debug` keeps combining marks, but needlessly escapes an apostrophe.
+            let parts =
+                Vec::from_iter(chunk.valid().split('\'').map(|it| it.escape_debug().to_string()));
+            write!(f, "{}{}", parts.join("'"), chunk.invalid().escape_ascii())
         })
     }
 }
@@ -64,6 +66,14 @@ impl Display for Escaped<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn combining_marks_stay_text() {
+        assert_eq!(
+            Escaped("it's नमस्ते \"\u{202e}".as_bytes()).to_string(),
+            r#"it's नमस्ते \"\u{202e}"#
+        );
+    }
 
     #[test]
     fn any_match_in_any_payload_gives_a_short_line_without_control_characters() {
