@@ -5,6 +5,8 @@
 
 mod certificate;
 mod cluster;
+pub mod disk;
+mod disk_write_cache;
 mod endpoint;
 mod node;
 mod port;

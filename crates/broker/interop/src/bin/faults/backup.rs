@@ -6,7 +6,7 @@ use std::process::Command;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use corelog_interop::wait_for;
+use corelog_interop::{disk, wait_for};
 use corelog_io::sim::Rng;
 
 use crate::harness::Harness;
@@ -15,7 +15,7 @@ use crate::session::{
     RECOVERY_TIMEOUT, RoundState, SLOW_CONSUMER_PARTITION, TOPIC_PARTITION_PAIRS,
     partition_directory,
 };
-use crate::{damage_matrix, disk, segment_files, volumes};
+use crate::{damage_matrix, segment_files, volumes};
 
 /// Restarts a node with an empty `streams/`, and backs it up twice: while it copies its partitions
 /// from the peers, and when it is ready. The first backup may fail. A backup that succeeds must

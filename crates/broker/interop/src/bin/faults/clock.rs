@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::disk::run_command;
+use corelog_interop::disk::run_command;
 
 pub const YEAR_SECONDS: i64 = 365 * 86_400;
 

@@ -7,12 +7,12 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
+use corelog_interop::disk::run_command;
 use corelog_interop::wait_for;
 use corelog_io::sim::Rng;
 
 use crate::damage_matrix::{self, Damage, DamageCase};
 use crate::damage_recovery::{UNREPAIRED_DAMAGE_VIOLATION, recover_damaged_node};
-use crate::disk::run_command;
 use crate::harness::{Harness, ProcessState};
 use crate::random::RngExt;
 use crate::segment_files::{self, RAFT_LOG_DIR};

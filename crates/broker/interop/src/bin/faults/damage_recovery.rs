@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use corelog_interop::disk::run_command;
 use corelog_interop::wait_for;
 
-use crate::disk::run_command;
 use crate::harness::{Harness, ProcessState};
 
 /// The prefix of a violation that reports unrepaired damage although another node has an intact

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
+use corelog_interop::disk::SimulatedDisk;
 use corelog_interop::{Cluster, Node, Signal, Transport, wait_for};
 use corelog_io::sim::Rng;
 use tokio::runtime::Handle;
@@ -17,7 +18,6 @@ use crate::args::Args;
 use crate::backup::RunningBackup;
 use crate::clock::{self, ShiftableClock};
 use crate::damage_matrix::{self, DamageCase};
-use crate::disk::SimulatedDisk;
 use crate::network::{LinkState, Network};
 use crate::operator_client::{OperatorClient, Retention};
 use crate::random::RngExt;

@@ -16,7 +16,6 @@
 //! | `scratch_stream` | a stream that only one fault uses |
 //! | `harness` | controls the processes and undoes faults |
 //! | `network` | proxies that cut or slow links between peers |
-//! | `disk`, `disk_write_cache` | file systems that lose unsynced data, or fill up |
 //! | `session` | a client that keeps working across faults |
 //! | `traffic`, `batch` | producers, pollers and a group, and their messages |
 //! | `catalog_churn` | continuous creation and deletion of topics and users |
@@ -33,8 +32,6 @@ mod damage;
 mod damage_matrix;
 mod damage_recovery;
 mod deletion;
-mod disk;
-mod disk_write_cache;
 mod fault;
 mod harness;
 mod network;
@@ -54,7 +51,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use args::{Args, USAGE};
-use corelog_interop::test_data_parent_dir;
+use corelog_interop::{disk, test_data_parent_dir};
 use corelog_io::sim::Rng;
 use round::FaultInjectionRound;
 use session::{Counters, RoundState};

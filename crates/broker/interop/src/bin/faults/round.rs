@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use corelog_interop::{Endpoint, Node, PASSWORD, USER, wait_for};
+use corelog_interop::{Endpoint, Node, PASSWORD, USER, disk, wait_for};
 use corelog_io::sim::Rng;
 use iggy::prelude::*;
 use tokio::runtime::Runtime;
@@ -25,7 +25,7 @@ use crate::session::{
     self, ClientSession, EXPIRING_PARTITION, RECOVERY_TIMEOUT, RetryPolicy, RoundState,
     SLOW_CONSUMER_PARTITION,
 };
-use crate::{Args, audit, disk, segment_files, traffic};
+use crate::{Args, audit, segment_files, traffic};
 
 /// After healing, some producer must get an acknowledgement within this time.
 const WRITES_RESUME_TIMEOUT: Duration = Duration::from_secs(30);

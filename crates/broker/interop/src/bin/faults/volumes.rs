@@ -6,11 +6,11 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
+use corelog_interop::disk::{SimulatedDisk, run_command};
 use corelog_interop::wait_for;
 use corelog_io::sim::Rng;
 
 use crate::damage_recovery::recover_damaged_node;
-use crate::disk::{SimulatedDisk, run_command};
 use crate::harness::{Harness, ProcessState};
 use crate::network::LinkState;
 use crate::partition_model::LOST_BATCH_VIOLATION;

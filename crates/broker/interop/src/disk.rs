@@ -1,4 +1,4 @@
-//! A separate ext4 file system for a node, which can lose power and be filled. Needs root.
+//! A separate ext4 file system for a broker, which can lose power and be filled. Needs root.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
@@ -51,6 +51,8 @@ impl SimulatedDisk {
         Ok(SimulatedDisk { mount_point: point.to_owned(), medium, device })
     }
 
+    /// Loses unsynced data. The disk still completes requests, so a broker on it continues to
+    /// acknowledge sends that will not survive.
     pub fn cut_power(&self, random: &mut Rng) {
         self.medium.cut_power(random);
     }
@@ -107,6 +109,7 @@ impl SimulatedDisk {
         }
     }
 
+    /// Whether the disk has been filled.
     pub fn is_full(&self) -> bool {
         self.filler_path().exists()
     }
