@@ -2,7 +2,7 @@
 
 import re
 
-from apache_iggy import Durability, SendMessage
+from apache_iggy import SendMessage
 
 from manual.pages import RUNBOOK
 
@@ -59,13 +59,13 @@ async def run_case(machine, case):
     await run(machine, "mount $DATA && systemctl start corelog")
     client = await connect(GUEST)
     await client.create_stream("shop")
-    await client.create_topic("shop", "orders", 1, durability=Durability.PERSISTED)
+    await client.create_topic("shop", "orders", 1)
     sent = [b"first", b"second"]
     for payload in sent:
         await send(client, payload)
 
     await run(machine, "echo test >/sys/fs/ext4/nvme0n1/trigger_fs_error")
-    # Before Linux 6.6, overwrites of the zero-filled blocks still succeed. They must survive too.
+    # A send that is still acknowledged after the error must survive too.
     while not await fails(send(client, payload := str(len(sent)).encode().ljust(30_000))):
         sent.append(payload)
     await machine.expect("reopened=true|partition_not_opened")
