@@ -1,6 +1,5 @@
 //! Measures durable appends of small batches against raw synced io_uring writes: with one producer,
-//! with 64 on one partition, and with 64 that each have their own partition. Also compares O_DSYNC
-//! writes with write + fdatasync.
+//! with 64 on one partition, and with 64 that each have their own partition.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -21,14 +20,9 @@ const PRODUCERS: u32 = 64;
 /// How long an idle shard busy-polls for work before it sleeps, in `measure_spinning_shard`.
 const SHARD_BUSY_POLL_TIME: Duration = Duration::from_micros(100);
 
-/// The topic with `enforce_fsync`, whose writes use O_DSYNC. A single producer uses partition 0,
-/// and concurrent producers share partition 1.
-const DSYNC_TOPIC: u32 = 0;
-/// The topic without `enforce_fsync`, where `Ack::Durable` costs a write and then an fdatasync. Its
-/// partitions are used like those of `DSYNC_TOPIC`.
-const FDATASYNC_TOPIC: u32 = 1;
-/// Like `DSYNC_TOPIC`, but with one partition per producer.
-const PARTITION_PER_PRODUCER_TOPIC: u32 = 2;
+/// A single producer uses partition 0 of this topic, and concurrent producers share partition 1.
+const SHARED_TOPIC: u32 = 0;
+const PARTITION_PER_PRODUCER_TOPIC: u32 = 1;
 
 pub(crate) fn main() -> ExitCode {
     micro::main::<Options>("durable", env!("CARGO_TARGET_TMPDIR"), measure)
@@ -39,17 +33,13 @@ const PHASE_TIME_MIN: Duration = Duration::from_millis(20);
 
 fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     let engine = OneShard::open(&run.fresh_dir(0)?, Limits::default(), &run.interrupt)?;
-    for (topic, partitions, enforce_fsync) in [
-        (DSYNC_TOPIC, 2, true),
-        (FDATASYNC_TOPIC, 2, false),
-        (PARTITION_PER_PRODUCER_TOPIC, PRODUCERS, true),
-    ] {
-        engine.topic(topic, TopicConfig { partitions, enforce_fsync, ..TopicConfig::default() })?;
+    for (topic, partitions) in [(SHARED_TOPIC, 2), (PARTITION_PER_PRODUCER_TOPIC, PRODUCERS)] {
+        engine.topic(topic, TopicConfig { partitions, ..TopicConfig::default() })?;
     }
     let batch = micro::batches(1, PAYLOAD_BYTES)?.remove(0);
     let warm_up = DurableBench { run, engine: &engine, batch, phase_time: PHASE_TIME_MIN };
     // The first appends open files and write the first blocks.
-    for topic in [DSYNC_TOPIC, FDATASYNC_TOPIC, PARTITION_PER_PRODUCER_TOPIC] {
+    for topic in [SHARED_TOPIC, PARTITION_PER_PRODUCER_TOPIC] {
         warm_up.produce_on_shard(topic, 1)?;
         warm_up.produce_on_shard(topic, PRODUCERS)?;
     }
@@ -58,15 +48,13 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
         ..warm_up
     };
     let mut table = Table::new("durable append, one 100-byte message a batch");
-    let mut sync_methods = Table::new("O_DSYNC writes beside write + fdatasync: the same appends");
     for round in run.rounds() {
         let single = bench.measure_one_producer(round, &mut table)?;
         bench.measure_spinning_shard(round, &mut table)?;
-        let concurrent = bench.measure_many_producers(round, &single, &mut table)?;
-        bench.compare_with_fdatasync(&single, &concurrent, &mut sync_methods)?;
+        bench.measure_many_producers(round, &single, &mut table)?;
     }
     engine.close()?;
-    Ok(vec![table, sync_methods])
+    Ok(vec![table])
 }
 
 struct DurableBench<'a> {
@@ -80,9 +68,6 @@ struct DurableBench<'a> {
 struct PhaseResult {
     latency: Latency,
     appends_per_s: f64,
-    /// The bytes written, including zero-fill, per byte appended. The ratio covers the whole time
-    /// since the engine was opened, because zeros are written in large, infrequent steps.
-    write_amplification: f64,
     cpu: Cpu,
 }
 
@@ -92,7 +77,7 @@ impl DurableBench<'_> {
     fn measure_one_producer(&self, round: u32, table: &mut Table) -> Result<PhaseResult, Failed> {
         let ring = || Ok(self.run.ceiling.synced_once(u32::MAX, self.phase_time)?);
         let (synced, single) =
-            self.run.pair(round, ring, || self.produce_on_shard(DSYNC_TOPIC, 1))?;
+            self.run.pair(round, ring, || self.produce_on_shard(SHARED_TOPIC, 1))?;
         let (_, best) = synced.best();
         let new = |row: Row| row.unit(Unit::Us).beside("ring's best synced write", Ratio::Times);
         let mut add = |label, percent: f64, goal, phase: &PhaseResult, best: &Latency| {
@@ -105,7 +90,7 @@ impl DurableBench<'_> {
         add("1 producer on the shard, p50", 50.0, "1.35 x", &single, best);
         add("1 producer on the shard, p99", 99.0, "", &single, best);
         let (synced, client) =
-            self.run.pair(round, ring, || self.produce_on_this_thread(DSYNC_TOPIC))?;
+            self.run.pair(round, ring, || self.produce_on_this_thread(SHARED_TOPIC))?;
         let (_, best) = synced.best();
         add("1 producer on another thread, p50", 50.0, "", &client, best);
         Ok(single)
@@ -117,19 +102,18 @@ impl DurableBench<'_> {
         let interrupt = &self.run.interrupt;
         let engine =
             OneShard::open_spinning(&dir, Limits::default(), SHARD_BUSY_POLL_TIME, interrupt)?;
-        let config = TopicConfig { enforce_fsync: true, ..TopicConfig::default() };
-        engine.topic(DSYNC_TOPIC, config)?;
+        engine.topic(SHARED_TOPIC, TopicConfig::default())?;
         let warm_up = DurableBench {
             engine: &engine,
             batch: self.batch.clone(),
             phase_time: PHASE_TIME_MIN,
             ..*self
         };
-        warm_up.produce_on_shard(DSYNC_TOPIC, 1)?;
+        warm_up.produce_on_shard(SHARED_TOPIC, 1)?;
         let bench = DurableBench { phase_time: self.phase_time, ..warm_up };
         let ring = || Ok(self.run.ceiling.synced_once(u32::MAX, self.phase_time)?);
         let (synced, single) =
-            self.run.pair(round, ring, || bench.produce_on_shard(DSYNC_TOPIC, 1))?;
+            self.run.pair(round, ring, || bench.produce_on_shard(SHARED_TOPIC, 1))?;
         let (_, best) = synced.best();
         let new = |row: Row| row.unit(Unit::Us).beside("ring's best synced write", Ratio::Times);
         table.row("1 producer on the shard, which spins for 100 us, p50", new).add(Sample {
@@ -147,9 +131,9 @@ impl DurableBench<'_> {
         round: u32,
         single: &PhaseResult,
         table: &mut Table,
-    ) -> Result<PhaseResult, Failed> {
+    ) -> Result<(), Failed> {
         self.run.place.settle()?;
-        let concurrent = self.produce_on_shard(DSYNC_TOPIC, PRODUCERS)?;
+        let concurrent = self.produce_on_shard(SHARED_TOPIC, PRODUCERS)?;
         let new = |row: Row| row.unit(Unit::PerS).beside("1 producer", Ratio::Times).reach("20 x");
         table.row("64 producers on the shard, 1 partition", new).add(Sample {
             engine: concurrent.appends_per_s,
@@ -173,50 +157,6 @@ impl DurableBench<'_> {
             beside: Some(best),
             cpu: Some(spread.cpu),
         });
-        Ok(concurrent)
-    }
-
-    /// Repeats the appends on a topic without `enforce_fsync`, and compares the results.
-    fn compare_with_fdatasync(
-        &self,
-        single: &PhaseResult,
-        concurrent: &PhaseResult,
-        table: &mut Table,
-    ) -> Result<(), Failed> {
-        self.run.place.settle()?;
-        let plain_single = self.produce_on_shard(FDATASYNC_TOPIC, 1)?;
-        self.run.place.settle()?;
-        let plain_concurrent = self.produce_on_shard(FDATASYNC_TOPIC, PRODUCERS)?;
-        let mut add = |label, unit, engine, beside| {
-            let new = |row: Row| row.unit(unit).beside("write + fdatasync", Ratio::Times);
-            table.row(label, new).add(Sample { engine, beside: Some(beside), cpu: None });
-        };
-        for (p50, p99, rate, written, dsync, plain) in [
-            (
-                "1 producer, p50",
-                "1 producer, p99",
-                "1 producer, rate",
-                "1 producer, bytes written over appended",
-                single,
-                &plain_single,
-            ),
-            (
-                "64 producers, p50",
-                "64 producers, p99",
-                "64 producers, rate",
-                "64 producers, bytes written over appended",
-                concurrent,
-                &plain_concurrent,
-            ),
-        ] {
-            let at = |percent| {
-                (dsync.latency.percentile_us(percent), plain.latency.percentile_us(percent))
-            };
-            add(p50, Unit::Us, at(50.0).0, at(50.0).1);
-            add(p99, Unit::Us, at(99.0).0, at(99.0).1);
-            add(rate, Unit::PerS, dsync.appends_per_s, plain.appends_per_s);
-            add(written, Unit::Number, dsync.write_amplification, plain.write_amplification);
-        }
         Ok(())
     }
 
@@ -225,7 +165,7 @@ impl DurableBench<'_> {
     fn produce_on_shard(&self, topic: u32, producers: u32) -> Result<PhaseResult, Failed> {
         let first =
             partition(topic, u32::from(topic != PARTITION_PER_PRODUCER_TOPIC && producers > 1));
-        self.measure_phase(first, |window| {
+        self.measure_phase(|window| {
             let batch = self.batch.clone();
             self.engine.on_shard_each(producers, move |shard, number| {
                 let to = if topic == PARTITION_PER_PRODUCER_TOPIC {
@@ -241,7 +181,7 @@ impl DurableBench<'_> {
     /// Runs one producer on the calling thread.
     fn produce_on_this_thread(&self, topic: u32) -> Result<PhaseResult, Failed> {
         let to = partition(topic, 0);
-        self.measure_phase(to, |window| {
+        self.measure_phase(|window| {
             let mut latencies = Latency::default();
             while let Some(since) = window.now_unless_ended() {
                 let call = self.engine.client().append(to, self.batch.clone(), Ack::Durable);
@@ -252,23 +192,18 @@ impl DurableBench<'_> {
         })
     }
 
-    /// Runs `producers` for one measurement window. The write amplification is measured on
-    /// `partition_id`.
+    /// Runs `producers` for one measurement window.
     fn measure_phase(
         &self,
-        partition_id: PartitionId,
         producers: impl FnOnce(MeasurementWindow) -> Result<Vec<Latency>, Failed>,
     ) -> Result<PhaseResult, Failed> {
         let (latencies, cpu) =
             self.engine.metered(|| producers(MeasurementWindow::starting_soon(self.phase_time)))?;
-        let stats = self.engine.stats(partition_id)?;
         let mut latency = Latency::default();
         latencies.iter().for_each(|one| latency.merge(one));
         Ok(PhaseResult {
             appends_per_s: latency.count() as f64 / self.phase_time.as_secs_f64(),
             latency,
-            write_amplification: (stats.bytes_written + stats.bytes_zeroed) as f64
-                / stats.bytes.max(1) as f64,
             cpu,
         })
     }

@@ -4,6 +4,7 @@
 //! gets a quick run of each benchmark that matches its filter.
 
 mod allocations;
+mod blocking_appends;
 mod cross_shard_requests;
 mod durable;
 mod journal;
@@ -21,8 +22,9 @@ static ALLOCATOR: BenchAlloc = BenchAlloc;
 
 type EntryPoint = fn() -> ExitCode;
 
-const BENCHMARKS: [(&str, EntryPoint); 7] = [
+const BENCHMARKS: [(&str, EntryPoint); 8] = [
     ("allocations", allocations::main),
+    ("blocking", blocking_appends::main),
     ("durable", durable::main),
     ("hop", cross_shard_requests::main),
     ("journal", journal::main),

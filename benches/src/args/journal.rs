@@ -8,7 +8,7 @@ use crate::size::journal_bytes;
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Journal options")]
 pub(crate) struct JournalArgs {
-    /// Give each shard a journal, in which small batches of many partitions share writes
+    /// Allocate each shard's journal in full at startup, instead of on demand
     #[arg(long)]
     journal: bool,
 

@@ -164,8 +164,9 @@ fn measure_durable_append_p50_us(
     builder: corelog::EngineBuilder,
     interrupt: &Interrupt,
 ) -> Result<f64, EngineError> {
-    let engine = OneShard::open_with(builder, interrupt)?;
-    engine.topic(0, corelog::TopicConfig { enforce_fsync: true, ..Default::default() })?;
+    // The sync methods differ in how they overwrite the journal's blocks.
+    let engine = OneShard::open_with(builder.journal(true).journal_bytes(4 << 20), interrupt)?;
+    engine.topic(0, corelog::TopicConfig::default())?;
     let batch = micro::batches(1, 100)?.remove(0);
     let (mut latency, began) = (Latency::default(), Instant::now());
     while latency.count() < 4 * u64::from(SYNCED_WRITES_PER_METHOD) && began.elapsed() < TIME_LIMIT

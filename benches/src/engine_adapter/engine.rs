@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog::error::{AppendError, PollError};
+use corelog::machine::DirectIo;
 use corelog::{Client, Limits, PartitionId, Poll, TopicConfig};
 
 use crate::engine_adapter::{
@@ -59,8 +60,10 @@ impl EngineOpener for CorelogOpener {
         // I/O time.
         let builder =
             corelog::Engine::builder(dir).runtime(requirements.runtime).pin(true).prefault(true);
-        let mut builder =
-            builder.shards(requirements.shards.into()).journal(requirements.journal.is_some());
+        let mut builder = builder.shards(requirements.shards.into()).direct_io(DirectIo::Required);
+        if requirements.journal.is_some() {
+            builder = builder.journal(true);
+        }
         if let Some(bytes) = requirements.journal.and_then(|journal| journal.capacity_bytes) {
             builder = builder.journal_bytes(bytes);
         }
@@ -132,7 +135,7 @@ fn topic_config(topic: BenchmarkTopic, requirements: &EngineRequirements) -> Top
     let default = TopicConfig::default();
     if topic == BenchmarkTopic::Durable {
         let partitions = requirements.durable_topic_partitions;
-        return TopicConfig { partitions, enforce_fsync: true, ..default };
+        return TopicConfig { partitions, ..default };
     }
     let log: &TopicStorageOptions = &requirements.topic_storage;
     TopicConfig {

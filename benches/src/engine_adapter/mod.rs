@@ -22,7 +22,7 @@ pub(crate) enum BenchmarkTopic {
     /// The main topic. Its appends are acknowledged at the level that `--ack` selects, by default
     /// when written.
     Written,
-    /// The topic with `enforce_fsync = true`, whose appends are acknowledged when durable.
+    /// The topic whose appends are acknowledged when durable.
     Durable,
 }
 

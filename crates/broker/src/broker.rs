@@ -14,7 +14,6 @@ use corelog::machine::{DirectIo, Resources, Runtime, raise_soft_limits};
 use corelog_cluster::Node;
 use futures_lite::future::block_on;
 
-use crate::auto_journal;
 use crate::backup;
 use crate::cluster::{self, ClusterError, ClusterOptions, UnstartedNode};
 use crate::credentials::{self, Authenticator, Hasher, PasswordFileError};
@@ -34,7 +33,7 @@ use crate::shared_state::{SecurityState, SharedState};
 use crate::tier::{self, TierOptions};
 use crate::users::{self, UserStore, UsersFileError};
 use corelog::repair::{ScrubOptions, Scrubber};
-use corelog::{Engine, EngineBuilder, Limits, Pinning, ShardContext};
+use corelog::{Ack, Engine, EngineBuilder, Limits, Pinning, ShardContext};
 
 /// The interval at which a drain checks whether all connections have closed.
 const CONNECTION_DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -62,8 +61,8 @@ pub struct Config {
     pub cpus: Option<Vec<usize>>,
     /// Whether each shard is pinned to a CPU. Default [`Pinning::Auto`].
     pub pin: Pinning,
-    /// What to do on a file system that does not support O_DIRECT. By default the broker does not
-    /// start.
+    /// What to do on a file system that does not support O_DIRECT. By default the broker uses the
+    /// page cache there.
     pub direct_io: DirectIo,
     /// The I/O runtime of the shards. `None`, the default, selects [`Runtime::best_available`] at
     /// each start.
@@ -73,6 +72,9 @@ pub struct Config {
     pub memory_limit: Option<usize>,
     /// Make the buffer pools resident at startup: see [`EngineBuilder::prefault`]. Default false.
     pub prefault: bool,
+    /// The level at which a single broker acknowledges a send. A topic with `enforce_fsync` raises it
+    /// to `Durable`, which is the default.
+    pub acknowledge: Ack,
     /// How soon every message becomes durable: see [`EngineBuilder::sync_interval`]. Default 5 s.
     pub sync_interval: Option<Duration>,
     /// The engine's resource limits.
@@ -97,12 +99,9 @@ pub struct Config {
     /// Size the engine's cache from the available memory: see [`EngineBuilder::grow_cache`]. Default
     /// false; the `corelog-broker` program sets it unless `engine_cache_bytes` is given.
     pub grow_cache: bool,
-    /// Write small batches through a journal per shard: see [`EngineBuilder::journal`]. Default false.
-    pub journal: bool,
-    /// If `journal` is false, whether to start a journal once the workload benefits from it: see
-    /// [`EngineBuilder::journal_on_demand`]. `None` enables this only in a data directory that was
-    /// created with `None`. Default `Some(false)`; `None` in the `corelog-broker` program.
-    pub journal_on_demand: Option<bool>,
+    /// Whether each shard has a journal: see [`EngineBuilder::journal`]. `None`, the default, creates
+    /// it on demand.
+    pub journal: Option<bool>,
     /// The size of each journal. `None`, the default, uses the default of
     /// [`EngineBuilder::journal_bytes`].
     pub journal_bytes: Option<usize>,
@@ -143,6 +142,7 @@ impl Config {
             runtime: None,
             memory_limit: None,
             prefault: false,
+            acknowledge: Ack::Durable,
             sync_interval: Some(EngineBuilder::DEFAULT_SYNC_INTERVAL),
             engine: Limits::default(),
             clients: ClientsMay::default(),
@@ -153,8 +153,7 @@ impl Config {
             raise_soft_limits: false,
             trim_heap: false,
             grow_cache: false,
-            journal: false,
-            journal_on_demand: Some(false),
+            journal: None,
             journal_bytes: None,
             open_lazily: None,
             tls_cert: None,
@@ -172,14 +171,6 @@ impl Config {
         Certificate::load(self.tls_cert.as_deref(), self.tls_key.as_deref())
     }
 
-    /// Whether the engine may start a journal on demand. Call this before the directory is opened.
-    pub(crate) fn may_start_journal_on_demand(&self) -> bool {
-        let by_default = || {
-            auto_journal::is_new_data_dir(&self.data) || auto_journal::has_marker_file(&self.data)
-        };
-        self.journal_on_demand.unwrap_or_else(by_default)
-    }
-
     pub(crate) fn engine_builder(&self, mut resources: Resources) -> EngineBuilder {
         resources.memory_bytes =
             resources.memory_bytes.min(self.memory_limit.unwrap_or(usize::MAX));
@@ -194,14 +185,13 @@ impl Config {
             .sync_interval(self.sync_interval)
             .state_machine(self.cluster.listen.is_some() || corelog_cluster::is_member(&self.data))
             .accept_journal_loss(corelog_cluster::is_member(&self.data))
-            .journal(self.journal)
-            .open_lazily(self.open_lazily.unwrap_or(self.journal))
+            .open_lazily(self.open_lazily.or(self.journal).unwrap_or(false))
             .pinning(self.pin)
             .direct_io(self.direct_io)
-            .strict_directories(true)
             .on_gap(if self.skip_damage { OnGap::Skip } else { OnGap::SkipRepaired })
             .retention_ignores_consumers(self.retention_ignores_consumers);
         let builder = self.shards.into_iter().fold(builder, EngineBuilder::shards);
+        let builder = self.journal.into_iter().fold(builder, EngineBuilder::journal);
         let builder = self.journal_bytes.into_iter().fold(builder, EngineBuilder::journal_bytes);
         self.cpus.clone().into_iter().fold(builder, EngineBuilder::cpus)
     }
@@ -326,23 +316,18 @@ impl Broker {
             .iter()
             .map(MetricsServer::recovery_progress_callback)
             .fold(builder, EngineBuilder::on_progress);
-        let is_new = auto_journal::is_new_data_dir(&config.data);
-        let on_demand = config.may_start_journal_on_demand();
-        let open = || builder.journal_on_demand(on_demand).open();
+        let is_new = data_location::is_new_data_dir(&config.data);
         let engine = private_dir::create_and_fill(
             &config.data,
             private_dir::DATA_DIR_MODE,
             OpenError::Directory,
-            open,
+            || builder.open(),
         )
         .map_err(StartError::Engine)?;
         metrics_server.iter().for_each(|metrics_server| {
             metrics_server.set_recovery_complete(engine.opened().partitions)
         });
         data_location::warn_if_on_tmpfs_or_nested(&config.data, is_new);
-        if is_new && config.journal_on_demand.is_none() {
-            auto_journal::create_marker_file(&config.data);
-        }
         let is_member = engine.client().catalog().applied().is_some();
         if is_member && pending_node.is_none() {
             return Err(StartError::Cluster(ClusterError::member_without_cluster_options(&config)));
@@ -409,6 +394,7 @@ impl Broker {
             .for_each(|shortage| EventLogger::default().log_memory_insufficient(shortage));
         let mut shared =
             SharedState::new(port.address, config.data, security, client_limits, budgets, shards);
+        shared.acknowledge = config.acknowledge;
         shared.is_tiered = config.tier.location.is_some();
         shared.max_topics_in_metrics = metrics_server.as_ref().map(|_| config.metrics_topics);
         shared.tier = tier;

@@ -12,6 +12,12 @@ use crate::log::EventLogger;
 const SEARCH_DEPTH_MAX: usize = 3;
 const SEARCHED_ENTRIES_MAX: usize = 1000;
 
+pub(crate) fn is_new_data_dir(data: &Path) -> bool {
+    [names::CATALOG_FILE, names::STREAMS_DIR]
+        .iter()
+        .all(|name| matches!(data.join(name).try_exists(), Ok(false)))
+}
+
 /// Logs a warning if the existing directory `data` is on tmpfs, or is inside or above another data
 /// directory. `is_new` is true if it held no data before this start.
 pub(crate) fn warn_if_on_tmpfs_or_nested(data: &Path, is_new: bool) {

@@ -21,7 +21,6 @@
 //! and hands over a bucket. `losses` and `tier_decision` record the decisions of an operator.
 #![forbid(unsafe_code)]
 
-mod auto_journal;
 mod backup;
 mod boxed;
 mod broker;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
+use corelog::Ack;
 use corelog::tier::Tier;
 use corelog_cluster::Cluster;
 
@@ -47,6 +48,8 @@ pub(crate) struct SharedState {
     pub(crate) migration_quotas: Arc<MigrationQuotas>,
     pub(crate) health: Health,
     pub(crate) consumer_names: ConsumerNames,
+    /// The level at which a single broker acknowledges a send.
+    pub(crate) acknowledge: Ack,
     /// Whether tiering is enabled, so that a poll may have to wait for the object store.
     pub(crate) is_tiered: bool,
     pub(crate) tier_poll_timeout: Duration,
@@ -95,6 +98,7 @@ impl SharedState {
             migration_quotas: Arc::default(),
             health: Health::default(),
             consumer_names: ConsumerNames::default(),
+            acknowledge: Ack::Durable,
             is_tiered: false,
             tier_poll_timeout: Duration::ZERO,
             tier: None,

@@ -13,7 +13,6 @@ use corelog::tier::{Adjustment, HandOverProgress, OnDivergence, Restored, TakenO
 use corelog_tier::{Location, OpenError};
 
 use crate::Config;
-use crate::auto_journal;
 use crate::backup::progress::report_opening;
 use crate::file_owner::run_as_owner;
 use crate::private_dir;
@@ -63,16 +62,13 @@ fn restore_with(
 ) -> Result<Restored, RestoreError> {
     let run = || {
         let tier = config.tier.open()?.ok_or(RestoreError::NoTier)?;
-        let restored = private_dir::create_and_fill(
+        private_dir::create_and_fill(
             &config.data,
             private_dir::DATA_DIR_MODE,
             engine::RestoreError::Io,
             || fill(&tier),
-        )?;
-        if config.journal_on_demand.is_none() {
-            auto_journal::create_marker_file(&config.data);
-        }
-        Ok(restored)
+        )
+        .map_err(RestoreError::from)
     };
     let store = config.tier.location.as_ref().and_then(Location::directory);
     let can_reach =

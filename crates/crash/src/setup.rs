@@ -12,7 +12,10 @@ use crate::batch_generator::BatchGenerator;
 use crate::ledger::Event;
 
 /// Journal sizes small enough to wrap around within a short run. One size is not a power of two.
-const JOURNAL_SIZE_CHOICES: [usize; 5] = [256 << 10, 256 << 10, 256 << 10, 300 << 10, 1 << 20];
+const JOURNAL_SIZE_CHOICES: [usize; 5] = [256 << 10, 256 << 10, 300 << 10, 1 << 20, 1 << 20];
+/// A journal with at least this limit is created on demand, grows, and takes the batches that it
+/// would by default. A smaller one takes every batch that fits.
+const AUTOMATIC_JOURNAL_BYTES_MIN: usize = 1 << 20;
 /// How often a process that may be killed reports its journal counters.
 const JOURNAL_STATS_REPORT_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -49,13 +52,13 @@ impl Setup {
         Setup { lazy: false, ..self }
     }
 
-    /// Applies these options to `builder`. A journal, if any, is used even when few partitions are
-    /// active.
+    /// Applies these options to `builder`.
     pub fn apply(self, builder: EngineBuilder) -> EngineBuilder {
         let builder = builder.shards(self.shards).open_lazily(self.lazy);
         match self.journal_bytes {
+            Some(bytes @ AUTOMATIC_JOURNAL_BYTES_MIN..) => builder.journal_bytes(bytes),
             Some(bytes) => builder.journal(true).journal_bytes(bytes).journal_above(0),
-            None => builder,
+            None => builder.journal(false),
         }
     }
 
@@ -114,7 +117,7 @@ impl JournalStats {
             if let Some(now) = JournalStats::current(client).filter(|now| *now != reported) {
                 let (batches, laps) = (
                     now.journaled_batches - reported.journaled_batches,
-                    now.wraparounds - reported.wraparounds,
+                    now.wraparounds.saturating_sub(reported.wraparounds),
                 );
                 Event::JournalStatsDelta(JournalStats {
                     journaled_batches: batches,

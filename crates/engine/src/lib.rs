@@ -65,15 +65,15 @@
 //!
 //! # Acknowledgement levels
 //!
-//! | level | the batch is | survives | visible to polls |
-//! | --- | --- | --- | --- |
-//! | [`Ack::Appended`] | in the shard's memory, with its offset assigned | no crash; it is written within `flush_after`, if the device keeps up | yes |
-//! | [`Ack::Written`] | written to the device, but not synced | a process crash | yes |
-//! | [`Ack::Durable`] | written and synced | power loss | yes |
+//! | level | the batch is | survives |
+//! | --- | --- | --- |
+//! | [`Ack::Appended`] | in the shard's memory, with its offset assigned | no crash; it is written within `flush_after`, if the device keeps up |
+//! | [`Ack::Written`] | written to the device, but not synced | a process crash |
+//! | [`Ack::Durable`] | written and synced | power loss |
 //!
-//! On a topic with `enforce_fsync`, every append is acknowledged as `Durable`, and polls return
-//! only durable messages. On other topics, a batch becomes durable within about 5 s at any level:
-//! see [`EngineBuilder::sync_interval`].
+//! Polls see a batch once it has the level that its append requested, and so have all before it.
+//! A topic with `enforce_fsync` raises every append to `Durable`. At the other levels, a batch
+//! becomes durable within about 5 s: see [`EngineBuilder::sync_interval`].
 //!
 //! # The path of a batch
 //!
@@ -92,11 +92,9 @@
 //!
 //! # Many partitions
 //!
-//! By default, small batches cost a device write per partition. With [`EngineBuilder::journal`],
-//! the small batches of all partitions of a shard share one write and one sync. They wait in
-//! memory, where polls find them, and are copied to their segments later. Acknowledgements mean the
-//! same, and the option may change at any start. [`EngineBuilder::open_lazily`] opens partitions on
-//! first use.
+//! The small batches of all partitions of a shard share one synced write to its
+//! [journal](EngineBuilder::journal). They wait in memory, where polls find them, and are copied to
+//! their segments later. [`EngineBuilder::open_lazily`] opens partitions on first use.
 //!
 //! # Offsets and groups
 //!

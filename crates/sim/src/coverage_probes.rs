@@ -134,6 +134,7 @@ probes! {
     CrashInExpectOffsets: "a crash interrupted `expect_offsets`",
     ;
     JournalWrapped: "a journal wrote more than one lap",
+    JournalGrew: "a journal grew",
     JournalFull: "an append waited for room in a journal",
     JournalStalled: "a full journal sent appends to their segments",
     JournalRepaired: "a journal took batches again after a write or sync had failed",

@@ -21,6 +21,7 @@ use corelog_storage::{
 };
 
 use crate::oracle::{CorruptionReport, PollBounds, PollResponse};
+use crate::world::World;
 
 /// A partition that is used directly, without a shard.
 pub(crate) type ShardlessPartition = Partition<SimPlatform, AppendResponseSlot>;
@@ -221,16 +222,19 @@ impl PartitionHandle {
     /// batches that are already written are required.
     pub(crate) fn poll_bounds(
         &self,
+        world: &World,
+        partition: usize,
         marks: Watermarks,
-        fsync: bool,
         has_faults: bool,
     ) -> PollBounds {
-        let (required_end, allowed_end) = match fsync {
-            true => (marks.durable(), marks.durable()),
-            false => (marks.written(), marks.appended()),
-        };
+        let oracle = world.partitions[partition].oracle.borrow();
+        let (required_end, allowed_end) =
+            match world.params.partition(partition).config.enforce_fsync {
+                true => (marks.durable(), marks.durable()),
+                false => (oracle.required_visible_end(marks), marks.appended()),
+            };
         let required_end = match self {
-            PartitionHandle::Shardless(log) if !has_faults => log.readable_end(),
+            PartitionHandle::Shardless(log) if !has_faults => log.readable_end().max(required_end),
             _ => required_end,
         };
         PollBounds { start: marks.start(), required_end, allowed_end }

@@ -310,6 +310,7 @@ impl Journals {
             let mut config = JournalConfig::new(journal_path(number), bytes, rng.next_u64());
             config.shards = self.setup.shards as u32;
             config.direct_partitions = self.setup.journal_threshold;
+            config.grows = self.setup.is_journal_automatic || config.salt.is_multiple_of(2);
             let create = || self.shards.create_journal(number as usize, config.clone());
             match number {
                 SHARDLESS_JOURNAL_NUMBER => direct.create(&config).await.map_err(io_failure)?,
@@ -373,6 +374,7 @@ impl Journals {
                 Probe::JournalWrapped,
             );
             world.record_coverage_if(stats.faults > 0, Probe::JournalRepaired);
+            world.record_coverage_if(stats.doublings > 0, Probe::JournalGrew);
             world.record_coverage_if(stats.waits > 0, Probe::JournalFull);
         }
         if !has_recovered {

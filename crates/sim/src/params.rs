@@ -216,7 +216,7 @@ impl Params {
                 is_journal_automatic: false,
             };
         }
-        let bytes = choose_one_of(rng, &[256 << 10, 256 << 10, 256 << 10, 300 << 10, 1 << 20]);
+        let bytes = choose_one_of(rng, &[256 << 10, 256 << 10, 300 << 10, 600 << 10, 1 << 20]);
         ProcessSetup {
             shards: choose_one_of(rng, &[1, 1, 1, 2, self.shards]),
             journal_bytes: rng.chance(7, 8).then_some(bytes),

@@ -13,6 +13,8 @@
 pub enum Canary {
     /// An append is acknowledged as `Written` or `Durable` while it is only in memory.
     EarlyAck,
+    /// Polls see a batch before it has the level that its append requested.
+    EarlyVisibility,
     /// The segment's sync is skipped, so the `durable` watermark and the stored durable mark cover
     /// unsynced writes. (The mark is stored with O_DSYNC, which does not sync other writes.)
     SkippedSync,

@@ -22,8 +22,7 @@ pub struct LogConfig {
     /// never split, so a sealed file is at most one batch longer.
     /// A multiple of 512 in 1 MiB..=1 GiB. Default 1 GiB.
     pub segment_bytes: u64,
-    /// Whether every append is made durable before it is acknowledged, regardless of the flush
-    /// thresholds. Polls then end at the `durable` watermark. Default false.
+    /// Whether every append is raised to `Ack::Durable`. Default false.
     pub enforce_fsync: bool,
     /// The number of buffered messages that triggers a write to the device. 1..=16,777,216. Default
     /// 1,024.

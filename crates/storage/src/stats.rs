@@ -110,15 +110,12 @@ counts! {
     /// Segment writes submitted to the device.
     writes,
     /// The bytes of segment writes, including padding and rewritten tail blocks. The write
-    /// amplification is the sum of this and `bytes_zeroed`, divided by `bytes`.
+    /// amplification is this divided by `bytes`.
     bytes_written,
-    /// Bytes of zeros that were written ahead of the log's end (`enforce_fsync` only).
-    bytes_zeroed,
     /// Bytes that were copied a second time, either because their block was written before it was
     /// full, or because their buffer was replaced by a larger one while the device was congested.
     bytes_carried,
-    /// Syncs of segment files that were started. With `enforce_fsync`, the writes are synchronous
-    /// instead.
+    /// Syncs of segment files that were started.
     syncs,
     /// Segments sealed.
     sealed_segments,

@@ -2,9 +2,8 @@
 //! and batches are built on the producer's thread.
 //!
 //! In Corelog, "written" means that the data has reached the device. That is stronger, and costs
-//! more, than the other logs' write to the page cache. In durable workloads the topic has
-//! `enforce_fsync`, the setting for topics on which every append must be durable. If the workload
-//! has a journal, each record sequence has its own partition.
+//! more, than the other logs' write to the page cache. If the workload sets the journal's size,
+//! each record sequence has its own partition.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -55,7 +54,6 @@ pub(super) fn open(
     workload: Workload,
 ) -> Result<Box<dyn Log>, BoxError> {
     let runtime = if kind == LogKind::Corelog { Runtime::Glommio } else { Runtime::Ring };
-    let enforce_fsync = class.is_durable() && kind != LogKind::CorelogAsked;
     let mut builder = Engine::builder(dir.join("data")).shards(1).pin(true).runtime(runtime);
     if let Some(bytes) = workload.journal_bytes {
         builder = builder.journal(true).journal_bytes(bytes);
@@ -65,7 +63,7 @@ pub(super) fn open(
     let stream = client.catalog().create_stream("peers").wait()?;
     let partitions = partition_count(workload);
     let first = partitions.min(PARTITIONS_PER_CREATE_REQUEST);
-    let config = TopicConfig { partitions: first, enforce_fsync, ..TopicConfig::default() };
+    let config = TopicConfig { partitions: first, ..TopicConfig::default() };
     client.catalog().create_topic(stream.id, "records", config).wait()?;
     for created in (first..partitions).step_by(PARTITIONS_PER_CREATE_REQUEST as usize) {
         let more = (partitions - created).min(PARTITIONS_PER_CREATE_REQUEST);

@@ -62,8 +62,6 @@ pub(crate) trait Log: Send + Sync {
 pub(crate) enum LogKind {
     Corelog,
     CorelogRing,
-    /// Durability requested per append, on a topic without enforce_fsync.
-    CorelogAsked,
     /// One producer that sends a batch before it waits for the previous one.
     CorelogPipelined,
     /// One producer that runs on the shard, through run_on_shard.
@@ -87,7 +85,6 @@ impl LogKind {
         match self {
             LogKind::Corelog => "corelog",
             LogKind::CorelogRing => "corelog on ring",
-            LogKind::CorelogAsked => "corelog on ring, a topic without enforce_fsync",
             LogKind::CorelogPipelined => "corelog on ring, two batches in flight",
             LogKind::CorelogOnShard => "corelog on ring, producer on the shard",
             LogKind::Baseline => "a file with Corelog's batches",
@@ -104,7 +101,7 @@ impl LogKind {
     }
 
     /// Whether opening the log fills its files with zeros. If so, the measured time includes the
-    /// open, because Corelog's measured time includes its zero-fill too.
+    /// open, because Corelog's measured time includes that of its journal.
     pub(crate) fn zero_fills_on_open(self, class: WorkloadClass) -> bool {
         self == LogKind::Okaywal || (self == LogKind::RawDirect && class.is_durable())
     }
@@ -123,11 +120,9 @@ impl LogKind {
                     | WorkloadClass::DurableMany
                     | WorkloadClass::DurableSpread
             ),
-            // This workload needs partitions, which the remaining logs lack. The exception is
-            // `CorelogAsked` (a topic without `enforce_fsync`), but it would only repeat Corelog's
-            // result, because `enforce_fsync` does not affect journaled writes.
+            // This workload needs partitions, which the remaining logs lack.
             _ if class == WorkloadClass::DurableSpread => false,
-            LogKind::Okaywal | LogKind::CorelogAsked => class.is_durable(),
+            LogKind::Okaywal => class.is_durable(),
             _ if class.has_small_records() => false,
             // commitlog never syncs data, and allows only one writer.
             LogKind::Commitlog => class == WorkloadClass::Written,
@@ -151,7 +146,6 @@ pub(crate) fn open(
     match kind {
         LogKind::Corelog
         | LogKind::CorelogRing
-        | LogKind::CorelogAsked
         | LogKind::CorelogPipelined
         | LogKind::CorelogOnShard => corelog::open(dir, kind, class, workload),
         LogKind::Baseline => baseline::open(dir, class, workload),
@@ -179,7 +173,6 @@ pub(crate) fn read_and_verify(
     match kind {
         LogKind::Corelog
         | LogKind::CorelogRing
-        | LogKind::CorelogAsked
         | LogKind::CorelogPipelined
         | LogKind::CorelogOnShard => corelog::read(dir, workload, &mut sink)?,
         LogKind::Baseline => baseline::read(dir, class, &mut sink)?,

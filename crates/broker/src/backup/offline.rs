@@ -64,7 +64,7 @@ pub(crate) fn open(config: &Config, tier: Option<Tier>) -> Result<Engine, Backup
     let config = Config {
         shards: config.shards.or(Some(1)),
         grow_cache: false,
-        journal: false,
+        journal: Some(false),
         open_lazily: Some(false),
         ..config.clone()
     };

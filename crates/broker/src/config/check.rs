@@ -3,6 +3,7 @@
 
 use std::io::ErrorKind;
 
+use corelog::Ack;
 use corelog::format::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
 use corelog::machine::usable_cpus;
 
@@ -41,7 +42,10 @@ impl Settings {
             return Err(format!("memory_limit must be at least 32MiB, got {bytes} bytes"));
         }
         if config.sync_interval.is_some_and(|interval| interval.as_millis() < 10) {
-            return Err("sync_interval must be at least 10ms, or off; to sync every send, create the topic with durability=persisted".to_owned());
+            return Err("sync_interval must be at least 10ms, or off; to sync every send, leave acknowledge at durable".to_owned());
+        }
+        if config.acknowledge != Ack::Durable && config.cluster.listen.is_some() {
+            return Err("acknowledge must be durable with cluster_listen, because a cluster acknowledges only durable sends".to_owned());
         }
         if config.scrub_bytes_per_second < 64 << 10 {
             return Err("scrub_bytes_per_second must be at least 64KiB; to stop scrubbing, set scrub_every to off".to_owned());

@@ -13,12 +13,11 @@ use crate::tier_decision::was_used_with_bucket;
 /// The options that depend on a feature, whether it is off, and the flag that enables it.
 fn feature_rules(config: &Config) -> [Rule<'static>; 4] {
     let cluster = "cluster_second_secret_file cluster_election_timeout cluster_checkpoint";
-    let may_use_journal = config.journal || config.may_start_journal_on_demand();
     [
         ("metrics_*", config.metrics.is_none(), "--metrics"),
         ("tier_*", config.tier.location.is_none(), "--tier"),
         (cluster, config.cluster.listen.is_none(), "--cluster-listen"),
-        ("journal_bytes", !may_use_journal, "--journal true or auto"),
+        ("journal_bytes", config.journal == Some(false), "--journal true or auto"),
     ]
 }
 

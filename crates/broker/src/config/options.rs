@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use corelog::Pinning;
 use corelog::machine::{DirectIo, Resources, Runtime};
+use corelog::{Ack, Pinning};
 use corelog_tier::Location;
 
 use super::Settings;
@@ -67,7 +67,7 @@ impl OptionSpec {
 pub(super) const HELP_HEADINGS: [(&str, &str); 9] = [
     ("Options", ""),
     ("Security", "root_ tls_"),
-    ("Storage", "sync_ journal scrub_ retention_"),
+    ("Storage", "acknowledge sync_ journal scrub_ retention_"),
     ("Tiered storage", "tier"),
     ("Cluster", "cluster_"),
     (
@@ -87,7 +87,7 @@ pub(super) fn option_index_of(key: &str) -> Option<usize> {
 /// Returns the settings with every option at its default.
 pub(super) fn defaults() -> Settings {
     Settings {
-        broker: Config { journal_on_demand: None, ..Config::new("") },
+        broker: Config::new(""),
         log_level: LogLevel::default(),
         log_format: LogFormat::default(),
         stop_timeout: Duration::from_secs(10),
@@ -170,20 +170,6 @@ macro_rules! option {
     };
 }
 
-fn set_journal_option(settings: &mut Settings, text: &str) -> Result<(), String> {
-    let is_auto = text.eq_ignore_ascii_case("auto");
-    settings.broker.journal = !is_auto && bool::parse(text).map_err(|why| why + ", or auto")?;
-    settings.broker.journal_on_demand = Some(is_auto);
-    Ok(())
-}
-
-fn journal_to_toml(settings: &Settings) -> Option<String> {
-    match settings.broker.journal || !settings.broker.journal_on_demand? {
-        true => settings.broker.journal.to_toml(),
-        false => Some("\"auto\"".to_owned()),
-    }
-}
-
 #[rustfmt::skip]
 pub(super) const OPTIONS: &[OptionSpec] = &[
     option!("data", "DIR", PathBuf, broker.data,
@@ -212,16 +198,20 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
     option!("prefault", "BOOL", bool, broker.prefault,
         "Make the buffer pools resident at startup; by default they grow under load"),
     option!("direct_io", "WORD", DirectIo, broker.direct_io,
-        "Without O_DIRECT support: required (fail to start) or preferred (start anyway)"),
+        "Without O_DIRECT support: preferred (use the page cache) or required (fail to start)"),
     option!("runtime", "NAME" or "auto", Option<Runtime>, broker.runtime,
         "I/O runtime: ring, glommio or epoll; by default ring, or epoll without io_uring"),
+    option!("acknowledge", "LEVEL", Ack, broker.acknowledge,
+        "Acknowledge a send when it is durable, written (a power loss can lose it) or appended (a \
+         crash can); persisted topics are always durable"),
     option!("sync_interval", "TIME" or "off", Option<Duration>, broker.sync_interval,
-        "Make every message durable about this long after it was sent; at least 10ms, or off"),
-    OptionSpec { key: "journal", value_name: "BOOL", set: set_journal_option, to_toml: journal_to_toml,
-        help: "Share one write among small batches to many partitions: true, false or auto (when \
-               it pays); by default auto in a data directory that was created without this option" },
+        "With a weaker --acknowledge, make every message durable about this long after it was sent; \
+         at least 10ms, or off"),
+    option!("journal", "BOOL" or "auto", Option<bool>, broker.journal,
+        "Share one write among small batches: true (allocated at startup), false or auto (created \
+         on demand, the default)"),
     option!("journal_bytes", "SIZE" or "auto", in SizeInBytes, broker.journal_bytes,
-        "Journal size per shard, 256KiB to 4GiB, on disk and in memory; up to 256MiB by default"),
+        "Largest journal size per shard, 256KiB to 4GiB, on disk and in memory; up to 256MiB by default"),
     option!("open_lazily", "BOOL" or "auto", Option<bool>, broker.open_lazily,
         "Serve at once and open partitions on first use; by default only with --journal=true"),
     option!("tier", "URL" or "off", Option<Location>, broker.tier.location,

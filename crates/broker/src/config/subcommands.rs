@@ -247,7 +247,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "The data directory must be new or empty. The command prints where each log ends. \
                   The former node can then no longer write to the bucket.",
         examples: "corelog-broker tier restore --data new --tier s3://logs/node1",
-        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier journal"],
+        applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier"],
         args: || vec![
             boolean_flag("read-only", "Rehearse: neither this command nor a broker on the new directory writes to the bucket"),
         ],

@@ -7,8 +7,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use corelog::Pinning;
 use corelog::machine::{DirectIo, Runtime};
+use corelog::{Ack, Pinning};
 use corelog_tier::Location;
 
 /// A type that an option's value can have.
@@ -197,6 +197,25 @@ impl OptionValue for DirectIo {
         quoted_toml_string(match self {
             DirectIo::Preferred => "preferred",
             _ => "required",
+        })
+    }
+}
+
+impl OptionValue for Ack {
+    fn parse(text: &str) -> Result<Ack, String> {
+        match text.to_ascii_lowercase().as_str() {
+            "appended" => Ok(Ack::Appended),
+            "written" => Ok(Ack::Written),
+            "durable" => Ok(Ack::Durable),
+            _ => Err(format!("{text:?}: expected one of appended, written, durable")),
+        }
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        quoted_toml_string(match self {
+            Ack::Appended => "appended",
+            Ack::Written => "written",
+            Ack::Durable => "durable",
         })
     }
 }

@@ -124,7 +124,7 @@ impl MemoryPlan {
         set("engine_poll_bytes", &mut poll_bytes, wanted.min(replies));
 
         let buffers = engine.registered_bytes.max(engine.write_bytes + engine.cache_bytes);
-        let journal = match config.journal || config.journal_on_demand != Some(false) {
+        let journal = match config.journal != Some(false) {
             true => config
                 .journal_bytes
                 .unwrap_or(DEFAULT_JOURNAL_BYTES_MAX.min(self.engine_bytes / 8 / shards)),
@@ -181,7 +181,8 @@ mod tests {
     #[test]
     fn the_default_budgets_fit_in_256_mib_or_more() {
         for mib in (256..16_384).step_by(64) {
-            let shortage = planned_limits(mib, &Config { journal: true, ..Config::new("") }).1;
+            let shortage =
+                planned_limits(mib, &Config { journal: Some(true), ..Config::new("") }).1;
             assert!(shortage.is_none(), "{shortage:?}");
         }
     }

@@ -32,7 +32,7 @@ const PARTITIONS_TRIED_PER_POLL_MAX: usize = 64;
 const TIER_STATUS_CHECKS_PER_SEND_MAX: usize = 1000;
 const TIER_STATUS_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// SEND_MESSAGES. If the topic has `enforce_fsync`, the batch is durable before it is acknowledged.
+/// SEND_MESSAGES.
 pub(super) async fn send(
     server: &ShardServer,
     session: &mut Session,
@@ -74,7 +74,7 @@ pub(super) async fn send(
         return sent.inspect(|_| record_traffic(server, partition, key, traffic));
     }
     session.partition_affinity.record_request(partition);
-    match shard.append(partition, batch, Ack::Appended).await {
+    match shard.append(partition, batch, server.shared.acknowledge).await {
         Ok(appended) => {
             server.shared.health.record_append_success(partition);
             record_traffic(server, partition, key, traffic);

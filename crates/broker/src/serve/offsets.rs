@@ -164,19 +164,10 @@ pub(super) async fn last_visible_message_offset(
     server: &ShardServer,
     partition: PartitionId,
 ) -> Result<u64, Failure> {
-    if server.shared.cluster.is_some() {
-        let bounds = server.engine_client.log(partition).bounds().await;
-        let bounds =
-            bounds.map_err(|error| Failure::InReplyHeader(status::from_control_error(&error)))?;
-        return Ok(bounds.visible.saturating_sub(1));
-    }
-    let marks = server.shard.watermarks(partition).await;
-    let marks = marks.map_err(|error| Failure::InReplyHeader(status::from_poll_error(&error)))?;
-    // Polls of a topic with `enforce_fsync` see only durable messages.
-    let options = server.catalog.options(partition);
-    let is_synced = options.is_some_and(|options| options.config().enforce_fsync);
-    let end = if is_synced { marks.durable() } else { marks.appended() };
-    Ok(end.saturating_sub(1))
+    let bounds = server.engine_client.log(partition).bounds().await;
+    let bounds =
+        bounds.map_err(|error| Failure::InReplyHeader(status::from_control_error(&error)))?;
+    Ok(bounds.visible.saturating_sub(1))
 }
 
 fn resolve_target(

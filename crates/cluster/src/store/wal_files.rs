@@ -53,7 +53,7 @@ fn open_engine(root: &Path, options: &Options) -> Result<Engine, OpenError> {
     };
     let builder = Engine::builder(root).shards(1).pin(false).huge_pages(false);
     let builder = builder.runtime(options.runtime).direct_io(options.direct_io).limits(limits);
-    builder.strict_directories(true).open()
+    builder.journal(false).open()
 }
 
 fn ensure_topic(engine: Engine) -> io::Result<Engine> {

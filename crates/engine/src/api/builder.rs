@@ -16,6 +16,7 @@ use corelog_runtime::{
 use corelog_shard::{ControlError, PartitionId, ShardThread, Shards};
 use corelog_storage::{OnGap, OpenReport};
 
+use self::journal::JournalMode;
 use crate::api::engine::Engine;
 use crate::api::engine_control::EngineControl;
 use crate::api::shard_context::ShardContext;
@@ -24,6 +25,7 @@ use crate::catalog::{CatalogHandle, fail_if_catalog_lost, now_us};
 use crate::data_dir::DataDir;
 use crate::data_dir::clock_record;
 use crate::data_dir::lock::{DirAccess, DirLock};
+use crate::jobs::run::{RunError, is_missing_glommio};
 use crate::jobs::user_tasks::JobQueue;
 use crate::lifecycle::backup::reject_incomplete_backup;
 use crate::lifecycle::error::OpenError;
@@ -65,8 +67,7 @@ pub struct EngineBuilder {
     resources: Option<Resources>,
     use_larger_cache: bool,
     is_replica: bool,
-    is_journal_enabled: bool,
-    journal_on_demand: bool,
+    journal_mode: JournalMode,
     journal_bytes: Option<usize>,
     unjournaled_partitions_max: Option<usize>,
     tier: Option<Tier>,
@@ -116,7 +117,7 @@ impl EngineBuilder {
     pub(crate) fn new(path: &Path) -> EngineBuilder {
         EngineBuilder {
             path: path.to_owned(),
-            runtime: Runtime::default(),
+            runtime: Runtime::best_available(),
             shards: None,
             cpus: None,
             pinning: Pinning::default(),
@@ -132,19 +133,21 @@ impl EngineBuilder {
             resources: None,
             use_larger_cache: false,
             is_replica: false,
-            is_journal_enabled: false,
-            journal_on_demand: false,
+            journal_mode: JournalMode::OnDemand,
             journal_bytes: None,
             unjournaled_partitions_max: None,
             tier: None,
             is_tier_paused: false,
             runs_one_offline_command: false,
-            partition_open_settings: PartitionOpenSettings::default(),
+            partition_open_settings: PartitionOpenSettings {
+                refuses_missing_or_unknown_dirs: true,
+                ..PartitionOpenSettings::default()
+            },
         }
     }
 
-    /// Selects the runtime of the shards. It may change between runs. Default: [`Runtime::Glommio`],
-    /// which needs io_uring. [`Runtime::best_available`] selects the fastest one that works here.
+    /// Selects the runtime of the shards. It may change between runs. Default:
+    /// [`Runtime::best_available`]. Shard code that uses glommio needs [`Runtime::Glommio`].
     pub fn runtime(mut self, runtime: Runtime) -> Self {
         self.runtime = runtime;
         self
@@ -217,7 +220,8 @@ impl EngineBuilder {
         self
     }
 
-    /// Sets the behaviour on a file system without O_DIRECT. By default, opening fails.
+    /// Sets the behaviour on a file system without O_DIRECT. By default, the engine uses the
+    /// page cache there.
     pub fn direct_io(mut self, direct_io: DirectIo) -> Self {
         self.direct_io = direct_io;
         self
@@ -245,7 +249,7 @@ impl EngineBuilder {
     }
 
     /// Whether startup refuses to guess when the catalog and the directories disagree. Default
-    /// false.
+    /// true.
     ///
     /// | case | false | true |
     /// | --- | --- | --- |
@@ -600,6 +604,8 @@ impl EngineBuilder {
             previous_run_us: dir.catalog_modified_us(),
             before_poll: corelog_shard::glance,
             on_panic: Arc::new(move |shard, message| {
+                let advice = RunError::NeedsGlommio.to_string();
+                let message = if is_missing_glommio(message) { &advice } else { message };
                 panics.record(shard, message);
                 panic_events.log_task_panicked(shard, message);
             }),

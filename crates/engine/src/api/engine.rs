@@ -224,8 +224,8 @@ fn shutdown_thread_panic_error() -> CloseError {
 }
 
 /// Shuts the engine down in order: the waiting requests of handles are sent, the catalog stops accepting
-/// changes, the shards finish their requests and close their partitions, their threads exit, and finally
-/// the directory lock is released.
+/// changes, the shards finish their requests and close their partitions, their threads exit, drained
+/// journals are removed, and finally the directory lock is released.
 fn close(running: RunningEngine) -> Result<(), CloseError> {
     let RunningEngine { control, shard_threads: runtime, overflow_queues, lock } = running;
     let (began, events) = (Instant::now(), control.events.clone());
@@ -241,7 +241,7 @@ fn close(running: RunningEngine) -> Result<(), CloseError> {
         reconciler.stop_trash_thread();
         writer.drop_directory_tombstones(reconciler.take_completed_deletions());
     });
-    control.catalog.close();
+    let catalog = control.catalog.close();
     control.reconciler.stop_background_work();
     control.reconciler.stop_trash_thread();
     let reports = close_shards(&control.shards);
@@ -251,9 +251,11 @@ fn close(running: RunningEngine) -> Result<(), CloseError> {
 
     let mut partitions = Vec::new();
     let mut shards = Vec::new();
+    let mut has_undrained_batches = false;
     for (shard, (report, exit)) in reports.into_iter().zip(exits).enumerate() {
         match report {
             Ok(report) => {
+                has_undrained_batches |= report.has_undrained_batches;
                 partitions.extend(report.failed);
                 shards.extend(report.journal.map(|error| (shard, error.to_string())));
             }
@@ -266,8 +268,13 @@ fn close(running: RunningEngine) -> Result<(), CloseError> {
             }
         }
     }
+    let is_clean = partitions.is_empty() && shards.is_empty();
+    if is_clean && !has_undrained_batches {
+        catalog.run_last_job(|writer| control.reconciler.journals().remove_drained_files(writer));
+    }
+    drop(catalog);
     drop(lock);
-    let result = match partitions.is_empty() && shards.is_empty() {
+    let result = match is_clean {
         true => Ok(()),
         false => Err(CloseError::Incomplete { partitions, shards, clock: None }),
     };

@@ -54,7 +54,8 @@ impl Log {
     ///
     /// The first batch is the one that contains the position of `poll`, and `max_messages` is rounded
     /// up to a whole batch. No offset is committed, and a gap is always an error. As with polls, a
-    /// topic with `enforce_fsync` returns only durable batches.
+    /// batch is returned only once it has the level that its append requested. On a replica, the
+    /// topic's lowest level is enough.
     pub fn read_batches(&self, poll: Poll) -> PollCall {
         self.client.read_batches(self.id, poll.into())
     }

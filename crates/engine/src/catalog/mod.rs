@@ -121,7 +121,7 @@ pub(crate) struct CatalogHandle {
     /// The number of changes made to the model, so that caches can detect that they are stale.
     pub(crate) change_count: Arc<AtomicU64>,
     jobs: CatalogJobQueue,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    thread: Mutex<Option<JoinHandle<Option<CatalogWriter>>>>,
 }
 
 /// The job queue of the catalog's thread; `None` once closed. A clone does not keep the thread
@@ -148,7 +148,8 @@ impl CatalogJobQueue {
     }
 }
 
-/// Write access to the catalog's file and model. Only the catalog's thread has it.
+/// Write access to the catalog's file and model. Only the catalog's thread has it, until the
+/// catalog is closed.
 #[derive(Debug)]
 pub(crate) struct CatalogWriter {
     store: CatalogStore,
@@ -274,17 +275,20 @@ impl CatalogHandle {
         let thread = thread::Builder::new()
             .name("corelog-catalog".to_owned())
             .spawn(move || {
-                let writer = match catch_panic(|| CatalogWriter::open(&file, memberships, events)) {
-                    Ok(Ok(writer)) => writer,
-                    Ok(Err(error)) => return drop(opened.send(Err(error))),
-                    // Some damage passes the database's own checks, and makes it panic later.
-                    Err(why) => {
-                        return drop(opened.send(Err(CatalogError::Damaged { path: file, why })));
+                let result = catch_panic(|| CatalogWriter::open(&file, memberships, events));
+                // Some damage passes the database's own checks, and makes it panic later.
+                let damaged = |why| CatalogError::Damaged { path: file, why };
+                let writer = match result.map_err(damaged).flatten() {
+                    Ok(writer) => writer,
+                    Err(error) => {
+                        let _ = opened.send(Err(error));
+                        return None;
                     }
                 };
                 let _ =
                     opened.send(Ok((Arc::clone(&writer.model), Arc::clone(&writer.change_count))));
                 run_jobs(&writer, &inbox);
+                Some(writer)
             })
             .map_err(|source| {
                 IoError::new(IoOp::Open, path, corelog_io::explain_spawn_error(source))
@@ -330,13 +334,30 @@ impl CatalogHandle {
         result.recv().expect("the job does not panic")
     }
 
-    /// Stops accepting jobs, runs the queued jobs, and joins the thread.
-    pub(crate) fn close(&self) {
+    /// Stops accepting jobs, runs the queued jobs, and joins the thread. The first call returns the
+    /// writer, for a last change.
+    pub(crate) fn close(&self) -> ClosedCatalog {
         drop(self.jobs.0.lock().unwrap_or_else(PoisonError::into_inner).take());
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(thread) = thread {
-            let _ = thread.join();
+        ClosedCatalog(thread.and_then(|thread| thread.join().ok().flatten()))
+    }
+}
+
+/// A catalog that accepts no more jobs. Dropping it closes its file.
+pub(crate) struct ClosedCatalog(Option<CatalogWriter>);
+
+impl ClosedCatalog {
+    pub(crate) fn run_last_job(&self, job: impl FnOnce(&CatalogWriter)) {
+        if let Some(writer) = &self.0 {
+            let _ = catch_panic(|| job(writer));
         }
+    }
+}
+
+impl Drop for ClosedCatalog {
+    fn drop(&mut self) {
+        // Closing a damaged database can panic.
+        let _ = catch_panic(|| drop(self.0.take()));
     }
 }
 

@@ -60,7 +60,7 @@ impl Error {
             AppendError::Closed | AppendError::PartitionFailed(_) | AppendError::OnShard,
             AppendError::Storage(Poisoned(_)),
             Poisoned(_),
-            error::RunError::Closed | error::RunError::Panicked,
+            error::RunError::Closed | error::RunError::Panicked | error::RunError::NeedsGlommio,
         )
     }
 }

@@ -3,8 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use corelog_runtime::{DirectIo, Runtime};
-
 use super::binding::{Binding, retry_while_busy};
 use super::{Pending, Topic};
 use crate::error::{ChangeError, OpenError, OptionError};
@@ -15,21 +13,14 @@ impl Engine {
     /// Opens the data directory `path`, and creates it if it is missing. This blocks while the logs are
     /// recovered.
     ///
-    /// The engine has one shard on the [best available](Runtime::best_available) runtime. It uses the
-    /// page cache if the file system lacks O_DIRECT, and it
-    /// [refuses to serve](crate::EngineBuilder::strict_directories) a partition whose directory is
-    /// missing. For other settings, use [`Engine::builder`]; handles work with any.
+    /// The engine has one shard, and otherwise the defaults of [`Engine::builder`]. Handles work
+    /// with any settings.
     ///
     /// # Errors
     /// The errors of [`EngineBuilder::open`](crate::EngineBuilder::open), such as `Lock` if the
     /// directory is already open.
     pub fn open(path: impl AsRef<Path>) -> Result<Engine, OpenError> {
-        Engine::builder(path)
-            .runtime(Runtime::best_available())
-            .shards(1)
-            .direct_io(DirectIo::Preferred)
-            .strict_directories(true)
-            .open()
+        Engine::builder(path).shards(1).open()
     }
 
     /// Returns a handle for the topic `topic` in the stream `stream`, which is a namespace for topics.

@@ -4,6 +4,8 @@ use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use corelog_io::task::Panic;
+
 use crate::jobs::user_tasks::Job;
 
 /// Why a task did not run to completion on a shard.
@@ -27,6 +29,29 @@ pub enum RunError {
     /// The task panicked.
     #[error("the task panicked; the shard is still running")]
     Panicked,
+    /// The task used glommio, and panicked because the shard has another runtime.
+    #[error(
+        "the task panicked, because it uses glommio on a shard with another runtime: open the \
+         engine with `EngineBuilder::runtime(Runtime::Glommio)`"
+    )]
+    NeedsGlommio,
+}
+
+impl RunError {
+    fn from_panic(panic: Panic) -> RunError {
+        let text = panic.downcast_ref::<&str>().copied();
+        let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+        if text.is_some_and(is_missing_glommio) {
+            RunError::NeedsGlommio
+        } else {
+            RunError::Panicked
+        }
+    }
+}
+
+/// Whether `panic_message` is the one that glommio gives on a thread without its executor.
+pub(crate) fn is_missing_glommio(panic_message: &str) -> bool {
+    panic_message.starts_with("cannot access a scoped thread local variable")
 }
 
 /// The sending side of a job's result channel. The job and the queue share it: an executor that
@@ -81,7 +106,7 @@ where
             let created = catch_unwind(AssertUnwindSafe(|| code(context)));
             let result = match created {
                 Ok(future) => catch_panic(future).await,
-                Err(_) => Err(RunError::Panicked),
+                Err(panic) => Err(RunError::from_panic(panic)),
             };
             reply.send(result);
         })
@@ -90,5 +115,5 @@ where
 
 /// Runs an embedder's task, and turns its panic into an error.
 pub(crate) fn catch_panic<F: Future>(task: F) -> impl Future<Output = Result<F::Output, RunError>> {
-    corelog_io::task::caught(Box::pin(task), |_| RunError::Panicked)
+    corelog_io::task::caught(Box::pin(task), RunError::from_panic)
 }

@@ -6,9 +6,9 @@
 //! | the old files are read, and each partition replays its batches when it is opened | the same files |
 //! | after all replays, the catalog records that there are no journals | files whose replay changes nothing |
 //! | the old files are removed, and the new ones created | empty or incomplete files |
-//! | the catalog records the new ones, which older releases refuse | journals whose loss is detected |
-//!
-//! Until the last step, appends go to the segments.
+//! | the catalog records the new ones, and only then do appends go to them | journals whose loss is detected |
+//! | a close drains every journal, and then the catalog records that there are none | files whose replay changes nothing |
+//! | the files are removed | no journals |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
@@ -46,11 +46,11 @@ const REPLAY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before another attempt to remove or create the journal files.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Automatic journals, which are created on demand, together take at most the free disk space
+/// Automatic journals, which are created on demand, together grow to at most the free disk space
 /// divided by this number. They are not created if that would shrink each one below
 /// `ON_DEMAND_JOURNAL_BYTES_MIN`.
 const FREE_SPACE_TO_JOURNAL_RATIO_MIN: u64 = 16;
-const ON_DEMAND_JOURNAL_BYTES_MIN: u64 = 16 << 20;
+const ON_DEMAND_JOURNAL_BYTES_MIN: u64 = 2 << 20;
 
 type BoxedError = Box<dyn std::error::Error>;
 
@@ -444,10 +444,13 @@ impl Journals {
                 }
             }
         }
-        let replaced = self.remove_old_files(writer).and_then(|()| match settings {
-            Some(settings) => self.create_files(writer, settings),
-            None => Ok(()),
-        });
+        let replaced =
+            self.remove_files(writer, &self.file_numbers_to_quarantine).and_then(
+                |()| match settings {
+                    Some(settings) => self.create_files(writer, settings),
+                    None => Ok(()),
+                },
+            );
         if let Err(error) = replaced {
             self.events.log_journal_start_failed(&*error);
             *stage = JournalSetupStage::FailedAt(Instant::now());
@@ -461,12 +464,24 @@ impl Journals {
         None
     }
 
-    fn remove_old_files(&self, writer: &CatalogWriter) -> Result<(), BoxedError> {
+    /// Removes this run's journals. Call it after a close that has drained all of them. If it fails,
+    /// the next startup finds the files, and has nothing to replay.
+    pub(crate) fn remove_drained_files(&self, writer: &CatalogWriter) {
+        if self.is_setup_complete() && writer.model().journal_file_count() > 0 {
+            let _ = self.remove_files(writer, &BTreeSet::new());
+        }
+    }
+
+    fn remove_files(
+        &self,
+        writer: &CatalogWriter,
+        to_quarantine: &BTreeSet<u32>,
+    ) -> Result<(), BoxedError> {
         writer.set_journal_file_count(0)?;
         let dir = self.dir.journal_dir();
         for number in journal_numbers_on_disk(&self.dir)? {
             let path = self.journal_file_path(number);
-            if self.file_numbers_to_quarantine.contains(&number) && file_version(&path).is_some() {
+            if to_quarantine.contains(&number) && file_version(&path).is_some() {
                 self.quarantine(&path, number)?;
             }
         }
@@ -504,6 +519,7 @@ impl Journals {
             let mut config =
                 JournalConfig::new(self.journal_file_path(shard as u32), settings.file_bytes, salt);
             config.shards = count as u32;
+            config.grows = settings.is_created_on_demand;
             let default =
                 if settings.is_created_on_demand { usize::MAX } else { config.direct_partitions };
             config.direct_partitions = settings.unjournaled_partitions_max.unwrap_or(default);

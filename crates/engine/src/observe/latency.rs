@@ -34,7 +34,7 @@ pub enum Timed {
     Crossing,
     /// A read of a file.
     DeviceRead,
-    /// A write to a file. With `enforce_fsync`, log writes include the sync.
+    /// A write to a file. A synced write to the journal includes its sync.
     DeviceWrite,
     /// A sync of a file.
     DeviceSync,

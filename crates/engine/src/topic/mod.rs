@@ -53,8 +53,7 @@ pub struct TopicConfig {
     /// A segment that has reached this many bytes is sealed before the next batch. A multiple of
     /// 512 in 1 MiB..=1 GiB. Default 1 GiB.
     pub segment_bytes: u64,
-    /// Acknowledge an append only when it is durable, whichever level it requests, and poll only
-    /// durable messages. Default false.
+    /// Raises every append to `Ack::Durable`, whichever level it requests. Default false.
     pub enforce_fsync: bool,
     /// Start a write at the latest when this many messages are buffered. 1..=16,777,216. Default
     /// 1,024.

@@ -57,7 +57,7 @@ pub const TIER_CONFIRM_FILE: &str = "tier-confirm";
 pub const TIER_DISCARD_FILE: &str = "tier-discard";
 /// The scrubber's progress.
 pub const SCRUB_FILE: &str = "scrub";
-/// Records that the broker's journal is automatic by default.
+/// An empty file that brokers up to 0.1.6 created. It has no effect.
 pub const AUTO_JOURNAL_FILE: &str = "journal-auto";
 /// The copy of a cluster node's identity outside [`CLUSTER_DIR`].
 pub const CLUSTER_NODE_FILE: &str = "cluster-node";

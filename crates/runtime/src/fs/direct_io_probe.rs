@@ -16,10 +16,10 @@ use super::page_cache::is_direct_write_buffered;
 #[non_exhaustive]
 pub enum DirectIo {
     /// Fail to open. The engine's published performance and memory limits assume O_DIRECT.
-    #[default]
     Required,
     /// Fall back to the page cache, and report that in the statistics. Durability guarantees are
     /// unchanged, but memory use and speed depend on the kernel.
+    #[default]
     Preferred,
 }
 

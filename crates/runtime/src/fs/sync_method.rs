@@ -9,7 +9,7 @@ use super::file_system::FileSystemKind;
 /// methods as it writes; see `EngineBuilder::sync_method`.
 ///
 /// `O_DSYNC` is relied on only for a direct overwrite of blocks that were written and then synced,
-/// on ext4 and XFS. Small durable appends are such writes. Every other durable write is followed by
+/// on ext4 and XFS. The journal's writes are such writes. Every other durable write is followed by
 /// `fdatasync`, whatever the method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]

@@ -132,6 +132,8 @@ pub struct CloseReport {
     pub out_of_service: Vec<PartitionFailure>,
     /// Why the journal was not closed cleanly.
     pub journal: Option<IoError>,
+    /// Whether the journal, or that of an earlier run, holds a batch that may be in no segment.
+    pub has_undrained_batches: bool,
 }
 
 /// A partition that is opened on first use.

@@ -246,6 +246,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         let mut report = report.take();
         if let Some(journal) = self.journal.get() {
             report.journal = boxed(journal.close()).await.err();
+            report.has_undrained_batches = journal.has_undrained_batches();
         }
         sort::by_key(&mut report.failed, |(id, _)| *id);
         report.out_of_service = self.partitions.borrow().failures();

@@ -213,8 +213,7 @@ fn poll_bounds(
     handle: &PartitionHandle,
     marks: Watermarks,
 ) -> PollBounds {
-    let fsync = world.params.partition(partition).config.enforce_fsync;
-    handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_io_errors())
+    handle.poll_bounds(world, partition, marks, world.injected_faults.borrow().has_io_errors())
 }
 
 /// Reports the result of storing or deleting an offset to the oracle.

@@ -55,7 +55,6 @@ pub(super) async fn poll(
     query: PollQuery,
 ) -> Option<u64> {
     let part = &world.partitions[partition];
-    let fsync = world.params.partition(partition).config.enforce_fsync;
     let known = part.oracle.borrow().observed_bounds();
     let incarnation = part.oracle.borrow().incarnation();
     let marks = handle.watermarks().await?;
@@ -64,7 +63,8 @@ pub(super) async fn poll(
     {
         return None;
     }
-    let before = handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_io_errors());
+    let before =
+        handle.poll_bounds(world, partition, marks, world.injected_faults.borrow().has_io_errors());
     let read = world.sim.disk().count(IoOp::Read);
     let PollQuery { from, max_messages, max_bytes, .. } = query;
     let stored_offset = match from {
@@ -84,7 +84,7 @@ pub(super) async fn poll(
     }
     // A fault during the poll may have discarded unwritten batches.
     let faults = world.injected_faults.borrow().has_io_errors();
-    let before = if faults { handle.poll_bounds(marks, fsync, true) } else { before };
+    let before = if faults { handle.poll_bounds(world, partition, marks, true) } else { before };
     let stored_offset =
         stored_offset.filter(|_| part.oracle.borrow().group_deletion_version() == deletion_version);
     let request = PollRequest { from, max_messages, max_bytes, stored_offset, before };
@@ -106,7 +106,8 @@ pub(super) async fn poll(
     };
     // If the shard is busy or the partition was closed, the bounds are unknown and the response
     // cannot be checked.
-    let after = handle.poll_bounds(handle.watermarks().await?, fsync, true);
+    let marks_after = handle.watermarks().await?;
+    let after = handle.poll_bounds(world, partition, marks_after, true);
     if part.oracle.borrow().incarnation() != incarnation {
         return None;
     }
@@ -114,12 +115,18 @@ pub(super) async fn poll(
         "p{partition} poll {from:?} ({max_messages}, {max_bytes}): {} messages from {:?} to {}",
         response.messages, response.first_offset, response.next_offset
     ));
-    let halfway =
-        halfway.map(|marks| handle.poll_bounds(marks, fsync, faults).with_start_raised_to(after));
+    let halfway = halfway.map(|marks| {
+        handle.poll_bounds(world, partition, marks, faults).with_start_raised_to(after)
+    });
     let waited =
         long_poll.check_wait_duration(world, partition, &query, stored_offset, response, halfway);
-    let summary =
-        waited.and_then(|()| part.oracle.borrow_mut().check_poll(&request, response, after));
+    let summary = waited.and_then(|()| {
+        let mut oracle = part.oracle.borrow_mut();
+        let summary = oracle.check_poll(&request, response, after)?;
+        let served_end = if response.messages > 0 { response.next_offset } else { 0 };
+        oracle.check_served_batches_reached_their_levels(served_end, marks_after)?;
+        Ok(summary)
+    });
     match summary {
         Ok(summary) => {
             record_poll_coverage(
@@ -369,7 +376,6 @@ fn check_poll_error(
 /// log against the oracle.
 pub(crate) async fn read_and_check_whole_log(world: &World, partition: usize, rng: &mut Rng) {
     let Some(handle) = world.handle(partition) else { return };
-    let fsync = world.params.partition(partition).config.enforce_fsync;
     let known = world.partitions[partition].oracle.borrow().observed_bounds();
     let marks = loop {
         match handle.watermarks().await {
@@ -381,7 +387,7 @@ pub(crate) async fn read_and_check_whole_log(world: &World, partition: usize, rn
         return;
     }
     let end = handle
-        .poll_bounds(marks, fsync, world.injected_faults.borrow().has_io_errors())
+        .poll_bounds(world, partition, marks, world.injected_faults.borrow().has_io_errors())
         .required_end;
     let mut next = marks.start();
     let mut tries = 0;

@@ -25,6 +25,7 @@ mod recovery;
 mod retention;
 #[cfg(test)]
 mod tests;
+mod visibility;
 
 use std::collections::{BTreeMap, BTreeSet};
 

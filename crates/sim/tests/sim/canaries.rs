@@ -49,6 +49,15 @@ fn acknowledging_an_append_as_written_while_it_is_only_in_memory_is_caught() {
 }
 
 #[test]
+fn serving_a_batch_before_it_has_its_requested_level_is_caught() {
+    for scenario in [Scenario::Storage, Scenario::Journal] {
+        first_failure_in(scenario, Canary::EarlyVisibility, |failure| {
+            failure.violation.contains("is not yet Durable")
+        });
+    }
+}
+
+#[test]
 fn a_skipped_sync_is_caught() {
     let failure = first_failure(Canary::SkippedSync);
     assert!(

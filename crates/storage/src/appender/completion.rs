@@ -14,13 +14,6 @@ use super::tail::BufferedSegmentTail;
 use crate::batch::Ack;
 use crate::error::{AppendError, Fault};
 
-/// The effect of a completed write on the end of the written batches.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WrittenEnd {
-    Advanced,
-    Unchanged,
-}
-
 /// The effect of an allocation that failed for lack of space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DiskFullOutcome {
@@ -31,27 +24,22 @@ pub(crate) enum DiskFullOutcome {
 
 impl<D: Disk, A> Appender<D, A> {
     /// Handles the completion of write `id`.
-    pub(crate) fn on_write_completed(&mut self, id: u64) -> WrittenEnd {
-        let Some(position) = self.writes.on_completed(id) else { return WrittenEnd::Unchanged };
+    pub(crate) fn on_write_completed(&mut self, id: u64) {
+        let Some(position) = self.writes.on_completed(id) else { return };
         let (before, ready_before) = (self.written_end.position, self.ready_responses.len());
         while let Some(end) = self.unwritten_batch_ends.pop_front_if(|end| end.position <= position)
         {
             self.written_end = end;
         }
         if self.written_end.position == before {
-            return WrittenEnd::Unchanged;
+            return;
         }
         self.watermarks.raise(Ack::Written, self.written_end.next_offset);
-        if self.config.enforce_fsync {
-            // With `enforce_fsync`, every write is synchronous, so it is durable when it completes.
-            self.advance_durable_end(self.written_end);
-        }
         self.complete_waiters();
         self.group_commit.on_write_completed(
             self.ready_responses.len() - ready_before,
             self.written_end.position - before,
         );
-        WrittenEnd::Advanced
     }
 
     /// The id of the first write that has not completed. Write ids equal the chunk numbers in
@@ -64,8 +52,14 @@ impl<D: Disk, A> Appender<D, A> {
     pub(crate) fn on_sync_completed(&mut self, mark: Option<Mark>) {
         self.mark_operation_finished(|in_flight| &mut in_flight.syncing);
         if let Some(mark) = mark {
+            let before = self.durable_end.position;
+            let ready_before = self.ready_responses.len();
             self.advance_durable_end(mark);
             self.complete_waiters();
+            self.group_commit.on_write_completed(
+                self.ready_responses.len() - ready_before,
+                mark.position.saturating_sub(before),
+            );
         }
     }
 

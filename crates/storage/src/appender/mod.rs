@@ -4,12 +4,12 @@
 //!
 //! The acknowledgement levels guarantee the following:
 //!
-//! - `Appended`: the batch has its offset, and readers see it.
+//! - `Appended`: the batch has its offset.
 //! - `Written`: every byte up to the end of the batch is written to the device.
 //! - `Durable`: a sync that began after that write has returned.
 //!
 //! Batches are stamped in call order. A batch never reaches a level before the earlier batches have
-//! reached it.
+//! reached it. Readers see it once it has the level that its append requested (`visibility`).
 //!
 //! A full tail buffer is written immediately, even if other writes are in flight. A partly filled
 //! buffer is written only when no write is in flight, and one of these holds: a request waits for
@@ -36,6 +36,7 @@ mod stamping;
 mod states;
 mod syncing;
 mod tail;
+mod visibility;
 mod writes;
 
 use std::cell::RefCell;
@@ -48,7 +49,7 @@ use corelog_format::{BATCH_HEADER_LEN, Mark};
 use corelog_io::Disk;
 
 use self::buffer_sizing::TailBufferSizing;
-pub(crate) use self::completion::{DiskFullOutcome, WrittenEnd};
+pub(crate) use self::completion::DiskFullOutcome;
 use self::group_commit::GroupCommitState;
 use self::journaling::JournalingState;
 use self::prealloc::Preallocation;
@@ -57,6 +58,7 @@ use self::routing::Route;
 pub(crate) use self::scheduling::WriteScheduling;
 use self::states::{Lifecycle, RollEvent, RollState};
 use self::tail::BufferedSegmentTail;
+use self::visibility::HiddenBatches;
 use self::writes::{DispatchedWrite, WriteQueue};
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
@@ -161,6 +163,7 @@ pub(crate) struct Appender<D: Disk, A> {
     fault: Option<Arc<Fault>>,
     pub(crate) ready_responses: VecDeque<ReadyResponse<A>>,
     appended_end: Mark,
+    hidden_batches: HiddenBatches,
     journaling: Option<JournalingState<A>>,
     buffer_sizing: TailBufferSizing,
     group_commit: GroupCommitState,
@@ -228,6 +231,7 @@ impl<D: Disk, A> Appender<D, A> {
             fault: None,
             ready_responses: VecDeque::new(),
             counters,
+            hidden_batches: HiddenBatches::default(),
             journaling: None,
         }
     }
@@ -284,25 +288,9 @@ impl<D: Disk, A> Appender<D, A> {
         self.lifecycle == Lifecycle::Closed
     }
 
-    pub(crate) fn should_zero_fill(&self) -> bool {
-        self.preallocation.should_zero_fill()
-            && self.undrained_bytes() == 0
-            && !self.is_last_batch_journaled()
-    }
-
     /// Bytes of the active file that are allocated.
     pub(crate) fn allocated_bytes(&self) -> u64 {
         self.preallocation.allocated_bytes()
-    }
-
-    /// The offset at which polls end. An `enforce_fsync` topic exposes only durable messages. Other
-    /// topics expose appended messages, or only written ones after a fault.
-    pub(crate) fn readable_end_offset(&self) -> u64 {
-        match (self.config.enforce_fsync, &self.fault) {
-            (true, _) => self.watermarks.durable(),
-            (false, Some(_)) => self.watermarks().written(),
-            (false, None) => self.watermarks.appended(),
-        }
     }
 
     /// Queues a request after the earlier requests, or refuses it immediately if the partition is
@@ -531,8 +519,14 @@ impl<D: Disk, A> Appender<D, A> {
         };
         // Do not allocate ahead while new batches go to the journal. Only drains write to the
         // segment then, and they can allocate on demand without delaying any append.
-        if self.in_flight.allocating || !self.lifecycle.is_open() || self.is_last_batch_journaled()
-        {
+        if !self.lifecycle.is_open() || self.is_last_batch_journaled() {
+            return StepResult::Blocked;
+        }
+        self.begin_allocation(to)
+    }
+
+    fn begin_allocation(&mut self, to: u64) -> StepResult<D::Bytes> {
+        if self.in_flight.allocating || (self.syncs_allocations() && self.in_flight.syncing) {
             return StepResult::Blocked;
         }
         self.in_flight.allocating = true;

@@ -14,14 +14,6 @@ const STEP_BYTES_MIN: u64 = 64 << 10;
 /// which aligns extents. A longer extent is placed wherever it fits, usually right after a block
 /// group's bitmaps.
 const STEP_BYTES_MAX: u64 = 32 << 20;
-/// The largest allocation step while new space is filled with zeros, as is done for small synced
-/// batches (see `Partition::allocate`). Zero-filling writes every byte twice, so it stays only
-/// slightly ahead of the log.
-const ZERO_FILL_STEP_BYTES_MAX: u64 = 4 << 20;
-
-/// Zero-filling saves a metadata update per write. At or above this mean batch length, it costs
-/// more than it saves.
-const MAX_MEAN_BATCH_BYTES_FOR_ZERO_FILL: u64 = 128 << 10;
 /// Steps of at least this length end at a multiple of it. After the first such step, they are exact
 /// powers of two, which ext4 aligns on the device. Writes that are aligned in the file are then
 /// aligned on the device too.
@@ -30,9 +22,6 @@ const STEP_ALIGNMENT: u64 = 1 << 20;
 pub(crate) struct Preallocation {
     allocated_bytes: u64,
     step_bytes: u64,
-    enforces_fsync: bool,
-    /// Moving average of recent batch lengths.
-    mean_batch_bytes: u64,
     segment_bytes: u64,
     /// Whether the last allocation failed for lack of space. If so, only the bytes that are needed
     /// are requested.
@@ -49,8 +38,6 @@ impl Preallocation {
         Preallocation {
             allocated_bytes,
             step_bytes: STEP_BYTES_MIN,
-            enforces_fsync: config.enforce_fsync,
-            mean_batch_bytes: 0,
             segment_bytes,
             is_disk_full: false,
             allocates_whole_segment,
@@ -61,27 +48,11 @@ impl Preallocation {
         self.segment_bytes = segment_bytes;
     }
 
-    /// Adds the length of the next batch to the moving average.
-    pub(crate) fn record_batch_len(&mut self, len: u64) {
-        self.mean_batch_bytes =
-            if self.mean_batch_bytes == 0 { len } else { (3 * self.mean_batch_bytes + len) / 4 };
-        self.step_bytes = self.step_bytes.min(self.max_step_bytes());
-    }
-
     /// Enlarges the step so that it lasts for several drains of `len` bytes. Returns the number of
     /// bytes to reserve after `end` before the drain starts, which is 0 if disk space is scarce.
     pub(crate) fn plan_allocation_for_drain(&mut self, end: u64, len: u64) -> u64 {
         self.step_bytes = self.step_bytes.max((4 * len).next_power_of_two().min(STEP_ALIGNMENT));
         if self.is_disk_full { 0 } else { len.min(self.segment_bytes.saturating_sub(end)) }
-    }
-
-    /// True if new space is worth filling with zeros.
-    pub(crate) fn should_zero_fill(&self) -> bool {
-        self.enforces_fsync && self.mean_batch_bytes < MAX_MEAN_BATCH_BYTES_FOR_ZERO_FILL
-    }
-
-    fn max_step_bytes(&self) -> u64 {
-        if self.should_zero_fill() { ZERO_FILL_STEP_BYTES_MAX } else { STEP_BYTES_MAX }
     }
 
     pub(crate) fn allocated_bytes(&self) -> u64 {
@@ -121,7 +92,7 @@ impl Preallocation {
 
     pub(crate) fn on_allocated(&mut self, to: u64) {
         self.allocated_bytes = self.allocated_bytes.max(to);
-        self.step_bytes = (self.step_bytes * 4).min(self.max_step_bytes());
+        self.step_bytes = (self.step_bytes * 4).min(STEP_BYTES_MAX);
         self.is_disk_full = false;
     }
 

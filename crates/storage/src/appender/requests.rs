@@ -136,6 +136,10 @@ impl<A> WaitQueues<A> {
         self.sync_waiters_by_end_offset.front().map_or(0, |waiter| waiter.0)
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.write_waiters_by_end_offset.len() + self.sync_waiters_by_end_offset.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.write_waiters_by_end_offset.is_empty() && self.sync_waiters_by_end_offset.is_empty()
     }

@@ -3,8 +3,8 @@
 //!
 //! | switch | when | how |
 //! | --- | --- | --- |
-//! | to the segment | 64 KiB arrive in one burst, or the journal declines | the backlog is copied first |
-//! | to the journal | a second passes without such a burst, and the journal accepts | the segment is synced first |
+//! | to the segment | enough arrives at once for a write of its own, or the journal declines | the backlog is copied first |
+//! | to the journal | a second passes without that, and the journal accepts | the segment is synced first |
 
 use corelog_format::JOURNAL_BATCH_BYTES;
 use corelog_io::Disk;
@@ -31,6 +31,13 @@ const JOURNAL_BYPASS_DURATION_US: u64 = 1_000_000;
 /// direct writes cost more because they cannot be delayed to combine several batches.
 const SMALL_BATCH_BYTES: usize = 8 << 10;
 
+/// With this many bytes of durable appends in flight, a partition's group commits are so large
+/// that writing them twice costs more than the journal saves.
+const DURABLE_BYTES_IN_FLIGHT_MAX: usize = 256 << 10;
+/// After a durable append, a partition's other small batches follow it into the journal for this
+/// many microseconds, because each switch between the journal and the segment costs a sync.
+const FOLLOW_DURABLE_APPENDS_US: u64 = 1_000_000;
+
 /// The recent arrival pattern of a partition's batches.
 #[derive(Default)]
 pub(super) struct TrafficStats {
@@ -42,19 +49,33 @@ pub(super) struct TrafficStats {
     burst_bytes: usize,
     /// Moving average of recent batch lengths.
     mean_batch_bytes: usize,
+    last_durable_append_us: Option<u64>,
 }
 
 impl TrafficStats {
-    fn record_batch(&mut self, len: usize, now_us: u64) {
-        if now_us.abs_diff(self.burst_start_us) >= BURST_WINDOW_US {
-            (self.burst_start_us, self.burst_bytes) = (now_us, 0);
-        }
-        self.burst_bytes += len;
+    /// `waiting_requests` is the number of the partition's requests that are not acknowledged yet.
+    fn record_batch(&mut self, len: usize, level: Ack, waiting_requests: usize, now_us: u64) {
         let before = if self.mean_batch_bytes == 0 { len } else { self.mean_batch_bytes };
         self.mean_batch_bytes = (7 * before + len.min(JOURNAL_BATCH_BYTES)) / 8;
-        if self.burst_bytes >= JOURNAL_BATCH_BYTES {
+        let fills_a_write = if level == Ack::Durable {
+            self.last_durable_append_us = Some(now_us);
+            len >= JOURNAL_BATCH_BYTES
+                || waiting_requests * self.mean_batch_bytes >= DURABLE_BYTES_IN_FLIGHT_MAX
+        } else {
+            if now_us.abs_diff(self.burst_start_us) >= BURST_WINDOW_US {
+                (self.burst_start_us, self.burst_bytes) = (now_us, 0);
+            }
+            self.burst_bytes += len;
+            self.burst_bytes >= JOURNAL_BATCH_BYTES
+        };
+        if fills_a_write {
             self.journal_bypass_start_us = Some(now_us);
         }
+    }
+
+    fn has_recent_durable_append(&self, now_us: u64) -> bool {
+        self.last_durable_append_us
+            .is_some_and(|at| now_us.abs_diff(at) < FOLLOW_DURABLE_APPENDS_US)
     }
 
     fn bypasses_journal(&self, now_us: u64) -> bool {
@@ -88,8 +109,11 @@ impl<D: Disk, A> Appender<D, A> {
         offer: impl FnOnce(BatchOffer<'_>) -> BatchOfferDecision,
     ) -> bool {
         let earliest_us = self.min_next_timestamp();
+        let level = self.effective_ack_level(ack);
         let Some(journaling) = &mut self.journaling else { return false };
-        journaling.traffic.record_batch(batch.len(), now_us);
+        // Requests that wait for the segment do not count. They gather while its writes are slower
+        // than the journal's, and would keep the partition there.
+        journaling.traffic.record_batch(batch.len(), level, journaling.waiters.len(), now_us);
         let is_eligible = journaling.mode == JournalMode::FastPath
             && batch.stamped_header().is_none()
             && batch.matches_required_offset(journaling.journaled_end_offset)
@@ -115,14 +139,15 @@ impl<D: Disk, A> Appender<D, A> {
         ack: Ack,
         now_us: u64,
     ) -> Option<BatchArrival> {
-        let is_small = bytes < JOURNAL_BATCH_BYTES
-            && !self.journaling.as_ref()?.traffic.bypasses_journal(now_us);
-        let flush_after =
-            (self.effective_ack_level(ack) == Ack::Appended).then_some(self.config.flush_after);
+        let traffic = &self.journaling.as_ref()?.traffic;
+        let is_small = bytes < JOURNAL_BATCH_BYTES && !traffic.bypasses_journal(now_us);
+        let level = self.effective_ack_level(ack);
         is_small.then(|| BatchArrival {
             now_us,
             batch_bytes: bytes,
-            flush_after,
+            level,
+            flush_after: self.config.flush_after,
+            follows_durable_append: traffic.has_recent_durable_append(now_us),
             was_previous_batch_journaled: self.is_last_batch_journaled(),
         })
     }
@@ -332,6 +357,7 @@ impl<D: Disk, A> Appender<D, A> {
         self.watermarks.set_appended(end);
         self.count_appended_batch(message_count, bytes.len() as u64);
         let awaited_level = self.effective_ack_level(ack);
+        self.hidden_batches.hide(base_offset..end, awaited_level, self.watermarks);
         let urgency = FlushUrgency {
             ack: if is_due(self.watermarks, &self.config) {
                 awaited_level.max(Ack::Written)

@@ -61,7 +61,7 @@ impl<D: Disk, A> Appender<D, A> {
     ) -> Option<IoRequest> {
         let request = IoRequest {
             class: self.io_class(),
-            kind: IoKind::write(self.config.enforce_fsync),
+            kind: IoKind::Write,
             bytes: (align_up(range.end) - align_down(range.start)) as usize,
         };
         context.scheduler.may_write(request, self.unwritten_bytes()).then_some(request)

@@ -6,7 +6,7 @@ use corelog_io::{BLOCK, Disk, align_down};
 use super::buffer_sizing::BufferSize;
 use super::requests::{PendingRequest, Waiter};
 use super::states::{RollEvent, RollState};
-use super::{Action, Appender, BatchBeingCopied, StepContext, StepResult};
+use super::{Appender, BatchBeingCopied, StepContext, StepResult};
 use crate::batch::{Ack, Appended, StampedParts};
 use crate::error::AppendError;
 use crate::resources::tail_cache::BatchLocation;
@@ -71,10 +71,7 @@ impl<D: Disk, A> Appender<D, A> {
             return Some(StepResult::Progressed);
         }
         let to = self.preallocation.required_file_len(end + len)?;
-        Some(match std::mem::replace(&mut self.in_flight.allocating, true) {
-            true => StepResult::Blocked,
-            false => StepResult::Perform(Action::AllocateFileUpTo(to)),
-        })
+        Some(self.begin_allocation(to))
     }
 
     /// Stamps the batch at the front of the queue, unless it must wait for disk space, buffer
@@ -117,7 +114,6 @@ impl<D: Disk, A> Appender<D, A> {
         else {
             panic!("the front of the queue was an append");
         };
-        self.preallocation.record_batch_len(len);
         self.pending_bytes -= batch.len();
         let StampedParts { encoded_header: header, bytes, .. } =
             batch.stamp(self.partition_id, base_offset, base_timestamp);
@@ -250,10 +246,9 @@ impl<D: Disk, A> Appender<D, A> {
         self.count_appended_batch(location.message_count, location.len);
         let BatchLocation { base_offset, base_timestamp, message_count, .. } = location;
         let appended = Appended { base_offset, base_timestamp, message_count };
-        self.acknowledge_or_wait(
-            self.effective_ack_level(ack),
-            Waiter::Append(responder, appended),
-        );
+        let level = self.effective_ack_level(ack);
+        self.hidden_batches.hide(base_offset..location.end_offset(), level, self.watermarks);
+        self.acknowledge_or_wait(level, Waiter::Append(responder, appended));
     }
 
     pub(super) fn count_appended_batch(&self, messages: u32, bytes: u64) {

@@ -13,10 +13,9 @@ use crate::signal::Promise;
 
 impl<D: Disk, A> Appender<D, A> {
     /// The segment's unsynced offsets, for which the periodic sync timer is responsible. The range
-    /// is empty during a close and with `enforce_fsync`, which both sync by themselves, and after a
-    /// fault, when nothing is synced.
+    /// is empty during a close, which syncs by itself, and after a fault, when nothing is synced.
     pub(crate) fn unsynced_offsets(&self) -> Range<u64> {
-        match self.config.enforce_fsync || self.fault.is_some() || !self.lifecycle.is_open() {
+        match self.fault.is_some() || !self.lifecycle.is_open() {
             true => 0..0,
             false => self.durable_end.next_offset..self.appended_end.next_offset,
         }
@@ -34,6 +33,12 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
+    /// Whether an allocation ends with a sync, so that a crash cannot leave the file shorter than
+    /// its batches. Recovery relies on that for an `enforce_fsync` topic, to report a shortened file.
+    pub(crate) fn syncs_allocations(&self) -> bool {
+        self.config.enforce_fsync
+    }
+
     /// Whether the next batch waits for the segment to be durable before it goes to the journal.
     pub(super) fn next_batch_awaits_sync(&self) -> bool {
         self.is_in_mode(JournalMode::AwaitsSegmentSync)
@@ -49,11 +54,11 @@ impl<D: Disk, A> Appender<D, A> {
             || (self.next_batch_awaits_sync() && self.written_end == self.appended_end);
         // A drain of several writes should be synced only once, after its last write.
         let splits_drain = is_early && self.is_last_batch_journaled();
-        !self.config.enforce_fsync
-            && !self.in_flight.syncing
-            // A seal syncs too. If two syncs overlap, one may report success although the other has
-            // failed and lost the data.
+        !self.in_flight.syncing
+            // A seal syncs too, and so may an allocation. If two syncs overlap, one may report
+            // success although the other has failed and lost the data.
             && self.roll != RollState::Sealing
+            && !(self.syncs_allocations() && self.in_flight.allocating)
             && !splits_drain
             && self.written_end.next_offset > self.durable_end.next_offset
             // The claim comes last, because the sync must follow it.

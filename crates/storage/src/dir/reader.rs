@@ -8,7 +8,7 @@ use corelog_format::tier::PublishedManifest;
 use corelog_format::{index_file_name, segment_file_name};
 use corelog_io::{File, IoError, Open, Platform};
 
-use super::{Durability, PartitionDir, manifest, manifest_copy};
+use super::{PartitionDir, manifest, manifest_copy};
 use crate::config::Place;
 use crate::error::OpenError;
 use crate::resources::FileOf;
@@ -36,12 +36,8 @@ impl<'a, P: Platform> DirReader<'a, P> {
 
     /// Opens and locks a segment. The file is writable only because the same locked handle is later
     /// used to apply the recovery plan, and then to append.
-    pub(crate) async fn open_and_lock_segment(
-        &self,
-        segment: u64,
-        writes: Durability,
-    ) -> Result<FileOf<P>, IoError> {
-        self.dir.open_and_lock_segment(segment, writes).await
+    pub(crate) async fn open_and_lock_segment(&self, segment: u64) -> Result<FileOf<P>, IoError> {
+        self.dir.open_and_lock_segment(segment).await
     }
 
     /// Locks a segment on a read-only file system.

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use corelog_format::{index_file_name, segment_file_name};
 use corelog_io::{File, IoError, IoOp, Open, Platform};
 
-use super::{Durability, PartitionDir};
+use super::PartitionDir;
 use crate::resources::FileOf;
 
 /// Why a segment was not created.
@@ -18,12 +18,8 @@ pub(crate) enum CreateSegmentError {
 
 impl<P: Platform> PartitionDir<P> {
     /// Opens a segment for writing, and locks it.
-    pub(crate) async fn open_and_lock_segment(
-        &self,
-        segment: u64,
-        writes: Durability,
-    ) -> Result<FileOf<P>, IoError> {
-        let how = Open { write: true, dsync: writes.is_synced(), lock: true, ..Open::default() };
+    pub(crate) async fn open_and_lock_segment(&self, segment: u64) -> Result<FileOf<P>, IoError> {
+        let how = Open { write: true, lock: true, ..Open::default() };
         self.shared.open_file(&self.path(&segment_file_name(segment)), how).await
     }
 
@@ -31,14 +27,11 @@ impl<P: Platform> PartitionDir<P> {
     pub(crate) async fn create_segment(
         &self,
         segment: u64,
-        writes: Durability,
     ) -> Result<FileOf<P>, CreateSegmentError> {
-        let how = Open { write: true, dsync: writes.is_synced(), lock: true, ..Open::default() };
+        let how = Open { write: true, lock: true, ..Open::default() };
         let (file, exists) = match self.create(&segment_file_name(segment), how).await {
             Err(error) if error.source.kind() == ErrorKind::AlreadyExists => (
-                self.open_and_lock_segment(segment, writes)
-                    .await
-                    .map_err(CreateSegmentError::Retryable)?,
+                self.open_and_lock_segment(segment).await.map_err(CreateSegmentError::Retryable)?,
                 Some(error),
             ),
             created => (created.map_err(CreateSegmentError::Retryable)?, None),

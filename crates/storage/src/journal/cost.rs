@@ -1,12 +1,16 @@
-//! Measures whether the journal would cost the device less than segment writes. No I/O.
+//! Decides whether a small batch costs the device less in the journal than in its segment. No I/O.
 //!
-//! The model counts the writes that would be needed with the journal and without it, so its result
+//! A durable one always does: the journal overwrites prepared blocks with one synced write, while a
+//! segment needs a write and a sync that also updates file system metadata.
+//!
+//! For the other levels, the model counts the writes that would be needed with the journal and without it, so its result
 //! does not depend on which is in use. It assumes that batches share a write if they arrive within
 //! `flush_after` of each other. For *awaited* batches, whose acknowledgement waits for the write,
 //! that time is the latency of one write.
 
 use std::time::Duration;
 
+use crate::batch::Ack;
 use crate::resources::scheduler::DeviceCapacity;
 
 const MEASUREMENT_PERIOD_US: u64 = 100_000;
@@ -38,6 +42,10 @@ const JOURNAL_SWITCH_HYSTERESIS_FACTOR: f64 = 1.2;
 const PERIODS_BEFORE_LEAVING_JOURNAL: u64 = 100;
 /// The journal's file is worth creating once the journal would have saved this many writes.
 const MIN_AVOIDABLE_WRITES_TO_CREATE_JOURNAL: u64 = 500;
+/// The file is also worth creating after this many durable appends, each within a second of the
+/// one before. Creating it costs about ten syncs.
+const MIN_DURABLE_APPENDS_TO_CREATE_JOURNAL: u64 = 64;
+const DURABLE_APPEND_PAUSE_US_MAX: u64 = 1_000_000;
 /// If a partition's batches are further apart than this many microseconds, each would need its own
 /// drain, so the journal would save no writes.
 pub(super) const MAX_BATCH_INTERVAL_FOR_JOURNAL_US: u64 = 10_000_000;
@@ -54,8 +62,11 @@ pub(crate) enum CheaperPath {
 pub(crate) struct BatchArrival {
     pub(crate) now_us: u64,
     pub(crate) batch_bytes: usize,
-    /// How long the batch may be buffered; `None` if its acknowledgement waits for the write.
-    pub(crate) flush_after: Option<Duration>,
+    pub(crate) level: Ack,
+    /// How long the batch may be buffered at the level `Appended`.
+    pub(crate) flush_after: Duration,
+    /// Whether its partition has recently had a durable append.
+    pub(crate) follows_durable_append: bool,
     /// Whether the partition's previous batch went to the journal.
     pub(crate) was_previous_batch_journaled: bool,
 }
@@ -159,7 +170,13 @@ impl JournalCostEstimator {
 }
 
 #[derive(Default)]
-pub(super) struct CostModel([JournalCostEstimator; 2]);
+pub(super) struct CostModel {
+    /// For the levels `Appended` and `Written`.
+    estimators: [JournalCostEstimator; 2],
+    /// The number of durable appends since their last pause.
+    durable_appends: u64,
+    last_durable_append_us: u64,
+}
 
 impl CostModel {
     /// Records `batch`, and returns where it is cheaper to write. `last_segment_write_us` is the
@@ -170,19 +187,28 @@ impl CostModel {
         last_segment_write_us: &mut u64,
         device: DeviceCapacity,
     ) -> CheaperPath {
-        let (now_us, is_awaited) = (batch.now_us, batch.flush_after.is_none());
+        let now_us = batch.now_us;
+        if batch.level == Ack::Durable {
+            let previous_us = std::mem::replace(&mut self.last_durable_append_us, now_us);
+            let has_paused = now_us.abs_diff(previous_us) > DURABLE_APPEND_PAUSE_US_MAX;
+            self.durable_appends = if has_paused { 1 } else { self.durable_appends + 1 };
+        }
+        if batch.level == Ack::Durable || batch.follows_durable_append {
+            return CheaperPath::Journal;
+        }
+        let is_awaited = batch.level == Ack::Written;
         // A partition that uses the journal stays there while the other class of batches favours
         // it. Otherwise a partition with mixed acknowledgement levels would keep switching between
         // the journal and its segment.
         let stays = batch.was_previous_batch_journaled
-            && self.0[usize::from(!is_awaited)].periods_left_using_journal > 0;
+            && self.estimators[usize::from(!is_awaited)].periods_left_using_journal > 0;
         let (class, period) =
-            (&mut self.0[usize::from(is_awaited)], now_us / MEASUREMENT_PERIOD_US);
+            (&mut self.estimators[usize::from(is_awaited)], now_us / MEASUREMENT_PERIOD_US);
         if period != class.period_number {
             class.begin_period(period, is_awaited, device);
         }
         let gather_us =
-            batch.flush_after.map_or(device.write_latency_us, |after| after.as_micros() as u64);
+            if is_awaited { device.write_latency_us } else { batch.flush_after.as_micros() as u64 };
         let is_rare = *last_segment_write_us > 0
             && now_us.abs_diff(*last_segment_write_us)
                 > MAX_BATCH_INTERVAL_FOR_JOURNAL_US + gather_us;
@@ -205,8 +231,9 @@ impl CostModel {
 
     /// Whether the journal has been cheaper for long enough to justify creating its file.
     pub(super) fn is_journal_worth_creating(&self) -> bool {
-        self.0
-            .iter()
-            .any(|class| class.writes_saved_by_journal >= MIN_AVOIDABLE_WRITES_TO_CREATE_JOURNAL)
+        self.durable_appends >= MIN_DURABLE_APPENDS_TO_CREATE_JOURNAL
+            || self.estimators.iter().any(|class| {
+                class.writes_saved_by_journal >= MIN_AVOIDABLE_WRITES_TO_CREATE_JOURNAL
+            })
     }
 }

@@ -1,6 +1,7 @@
 //! Carries out the journal's steps. Each I/O runs in its own task, which runs the next steps when
 //! it completes.
 
+use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -97,6 +98,16 @@ impl<P: Platform> JournalCore<P> {
                     }
                 },
             ),
+            JournalStep::Grow { from, head } => {
+                let has_grown = Rc::new(Cell::new(false));
+                let result = Rc::clone(&has_grown);
+                self.spawn_io(
+                    async move |_, file| file.grow(from, head).await.map(|it| result.set(it)),
+                    move |core, _| {
+                        core.state.borrow_mut().on_growth_ended(has_grown.get().then_some(head))
+                    },
+                )
+            }
             JournalStep::YieldForMoreRecords => self.update_state_after(
                 self.shared.platform().spawn().yield_now(),
                 JournalState::on_yield_for_records_ended,

@@ -34,8 +34,9 @@ impl<P: Platform> JournalFile<P> {
     pub(super) async fn create(
         shared: &Shared<P>,
         config: &JournalConfig,
+        size: u64,
     ) -> Result<(Self, JournalHead), IoError> {
-        let JournalConfig { bytes: size, shards, salt, .. } = *config;
+        let JournalConfig { shards, salt, .. } = *config;
         let path = config.path.clone();
         let head =
             JournalHead { sequence: 0, salt, size, start: 0, synced: 0, shards, is_closed: false };
@@ -83,6 +84,20 @@ impl<P: Platform> JournalFile<P> {
             self.file_header_sequence.set(sequence);
         }
         Ok(())
+    }
+
+    /// Extends a ring of `from` bytes to the size in `head`, durably, and then stores `head`.
+    /// Returns false, and stores nothing, if the space cannot be allocated.
+    pub(super) async fn grow(&self, from: u64, head: JournalHead) -> Result<bool, IoError> {
+        let len = JOURNAL_RING_AT + from;
+        if self.handle.extend(len, JOURNAL_RING_AT + head.size).await.is_err() {
+            // ext4 keeps the blocks that a failed allocation did get.
+            let _ = self.handle.set_len(len).await;
+            return Ok(false);
+        }
+        // A sync through `handle` could receive the error that another sync of it must report.
+        self.dsync_handle.sync().await?;
+        self.store_file_header(head).await.map(|()| true)
     }
 
     pub(super) async fn write(&self, group: &RecordGroup) -> Result<(), IoError> {

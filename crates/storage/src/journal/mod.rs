@@ -18,6 +18,7 @@
 //! | `ring` | groups of records, and the written and synced positions; no I/O |
 //! | `write_overlap` | whether a group of durable appends waits for more records |
 //! | `cost` | whether batches are cheaper in the journal than in their segments |
+//! | `growth` | when the ring may double |
 //! | `pins` | which partition still needs which part of the ring |
 //! | `state` | decides the next step: admission, writes, syncs, drains; no I/O |
 //! | `driver` | carries out those steps |
@@ -31,6 +32,7 @@ pub(crate) mod backlog;
 mod cost;
 mod driver;
 mod file;
+mod growth;
 mod pins;
 mod recovered;
 mod removal_detection;
@@ -59,6 +61,7 @@ pub(crate) use state::{BatchOffer, BatchOfferDecision};
 use self::backlog::{Backlog, BacklogEntry};
 use self::cost::CostModel;
 use self::file::JournalFile;
+use self::growth::Growth;
 use self::pins::BacklogForReplay;
 use self::ring::{JournalWaiter, Ring};
 use self::state::JournalState;
@@ -77,6 +80,9 @@ pub struct JournalConfig {
     /// The size of the ring in bytes: a multiple of 4 KiB from 256 KiB to 4 GiB. It also bounds the
     /// memory of the backlogs.
     pub bytes: u64,
+    /// Whether the ring starts with a few MiB, and doubles up to `bytes` whenever it fills. Default
+    /// false.
+    pub grows: bool,
     /// The engine's shard count. Default 1.
     pub shards: u32,
     /// A random number that is mixed into the checksums, so that producers cannot forge journal
@@ -93,7 +99,15 @@ pub struct JournalConfig {
 impl JournalConfig {
     /// Creates the configuration for a journal of `bytes` at `path`, with default options.
     pub fn new(path: PathBuf, bytes: u64, salt: u64) -> Self {
-        JournalConfig { path, bytes, shards: 1, salt, direct_partitions: 8, routes_by_cost: false }
+        JournalConfig {
+            path,
+            bytes,
+            grows: false,
+            shards: 1,
+            salt,
+            direct_partitions: 8,
+            routes_by_cost: false,
+        }
     }
 }
 
@@ -119,7 +133,7 @@ pub struct JournalStats {
     /// Whether the journal is automatic (see `Journal::automate`), has not been needed yet and has
     /// nothing to replay.
     pub is_on_standby: bool,
-    /// Bytes of the ring; 0 until it is created.
+    /// The current size of the ring in bytes; 0 until it is created.
     pub capacity_bytes: u64,
     /// Bytes of the ring that cannot be reused yet.
     pub used_bytes: u64,
@@ -146,6 +160,8 @@ pub struct JournalStats {
     pub drains: u64,
     /// Times a partition had to wait for journal space.
     pub waits: u64,
+    /// Times the ring has doubled.
+    pub doublings: u64,
     /// Writes and syncs that failed.
     pub faults: u64,
 }
@@ -268,9 +284,10 @@ impl<P: Platform> Journal<P> {
     pub async fn create(&self, config: &JournalConfig) -> Result<(), IoError> {
         let earlier = self.core.file.take();
         drop(earlier);
-        let (file, head) = JournalFile::create(&self.core.shared, config).await?;
+        let bytes = if config.grows { Growth::first_size(config.bytes) } else { config.bytes };
+        let (file, head) = JournalFile::create(&self.core.shared, config, bytes).await?;
         self.core.file.replace(Some(Rc::new(file)));
-        self.core.state.borrow_mut().on_file_created(Ring::new(head), config.direct_partitions);
+        self.core.state.borrow_mut().on_file_created(Ring::new(head), config);
         if config.routes_by_cost {
             self.core.cost_model.borrow_mut().get_or_insert_default();
         }
@@ -304,6 +321,11 @@ impl<P: Platform> Journal<P> {
             Some(file) => file.close().await,
             None => Ok(()),
         }
+    }
+
+    /// Whether the journal holds a batch, of this run or an earlier one, that may be in no segment.
+    pub fn has_undrained_batches(&self) -> bool {
+        !self.core.state.borrow().backlogs.is_empty()
     }
 
     /// Returns the journal's current usage and counters.

@@ -63,6 +63,10 @@ impl BacklogRegistry {
         self.backlog_bytes
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.backlogs_by_incarnation.is_empty()
+    }
+
     pub(super) fn backlogs_in_ring_count(&self) -> usize {
         self.pinned_positions_and_incarnations.len()
     }

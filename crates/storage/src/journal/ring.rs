@@ -129,6 +129,8 @@ pub(super) struct Ring {
     /// The duration of the shortest flush timer that is running for the open group.
     shortest_running_flush_timer: Option<Duration>,
     flush_timer_to_start: Option<Duration>,
+    /// The end of the first lap at the ring's current size. Beyond it, every block was written before.
+    first_lap_end_position: u64,
     /// The end of the zero-filled space, and the range of the zero-fill that is in flight.
     zero_filled_end_position: u64,
     zero_fill_in_flight: Option<Range<u64>>,
@@ -151,6 +153,7 @@ impl Ring {
             sync_target_position: 0,
             shortest_running_flush_timer: None,
             flush_timer_to_start: None,
+            first_lap_end_position: head.size,
             zero_filled_end_position: head.start,
             zero_fill_in_flight: None,
             needs_zero_fill: false,
@@ -314,13 +317,35 @@ impl Ring {
         }
         let from =
             self.zero_filled_end_position.max(self.end_position() + MAX_GROUP_BYTES_FOR_ZERO_FILL);
-        if from >= self.stored_file_header.size.min(self.end_position() + ZERO_FILL_AHEAD_BYTES) {
+        if from >= self.first_lap_end_position.min(self.end_position() + ZERO_FILL_AHEAD_BYTES) {
             return None;
         }
-        self.zero_filled_end_position =
-            self.stored_file_header.size.min(from + ZERO_FILL_AHEAD_BYTES);
-        self.zero_fill_in_flight = Some(from..self.zero_filled_end_position);
-        Some(JOURNAL_RING_AT + from..JOURNAL_RING_AT + self.zero_filled_end_position)
+        let end = self.first_lap_end_position.min(from + ZERO_FILL_AHEAD_BYTES);
+        self.zero_filled_end_position = end;
+        self.zero_fill_in_flight = Some(from..end);
+        let file_offset = JOURNAL_RING_AT + from % self.stored_file_header.size;
+        Some(file_offset..file_offset + (end - from))
+    }
+
+    /// The positions of the lap that the next group is written in.
+    pub(super) fn current_lap(&self) -> Range<u64> {
+        let size = self.stored_file_header.size;
+        let start = self.end_position() / size * size;
+        start..start + size
+    }
+
+    /// Switches to the larger size in `head`, which extends the current lap.
+    pub(super) fn on_grown(&mut self, head: JournalHead) {
+        let lap = self.current_lap();
+        assert!(
+            lap.start <= head.start && lap.start.is_multiple_of(head.size),
+            "growth moves no record"
+        );
+        if self.first_lap_end_position < lap.end {
+            self.zero_filled_end_position = lap.end;
+        }
+        self.first_lap_end_position = lap.start + head.size;
+        self.stored_file_header = head;
     }
 
     pub(super) fn on_zero_fill_completed(&mut self) {

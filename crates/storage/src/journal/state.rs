@@ -2,7 +2,7 @@
 //!
 //! | fill | effect |
 //! | --- | --- |
-//! | over three quarters | the partitions with the oldest batches are drained |
+//! | over three quarters | the ring grows if it can; otherwise the partitions with the oldest batches are drained |
 //! | over seven eighths | bytes are admitted in proportion to what drains release |
 //! | full | appends wait; if nothing is released for two seconds, they go to their segments |
 //!
@@ -21,13 +21,15 @@ use corelog_io::IoError;
 
 use super::arena::Arena;
 use super::cost::{CheaperPath, MAX_BATCH_INTERVAL_FOR_JOURNAL_US};
+use super::growth::Growth;
 use super::pins::BacklogRegistry;
 use super::ring::{
     CompletedWrite, FlushTimer, FlushUrgency, JournalWaiter, ReachedOffset, RecordGroup, Ring,
 };
 use super::write_overlap::AppendWriteOverlapEstimator;
 use super::{
-    BatchOwner, JournalProgress, JournalStats, JournaledOffsets, JournaledPartition, StampedBatch,
+    BatchOwner, JournalConfig, JournalProgress, JournalStats, JournaledOffsets, JournaledPartition,
+    StampedBatch,
 };
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
@@ -86,6 +88,12 @@ pub(super) enum JournalStep {
     /// Sync the file, which is written up to this position.
     Sync(u64),
     StoreFileHeader(JournalHead),
+    /// Extend the ring of `from` bytes and store `head`, then call
+    /// [`JournalState::on_growth_ended`].
+    Grow {
+        from: u64,
+        head: JournalHead,
+    },
     /// After [`MAINTENANCE_TICK_INTERVAL`], call [`JournalState::on_maintenance_tick`].
     StartMaintenanceTimer,
     NotifyOffsetReached(ReachedOffset),
@@ -182,6 +190,7 @@ pub(super) struct JournalState {
     /// saves.
     is_traffic_bursty: bool,
     ring: Option<Ring>,
+    growth: Growth,
     phase: JournalPhase,
     in_flight: InFlightJournalSteps,
     /// The error that stopped the journal. It is cleared once every backlog is drained, and the
@@ -213,10 +222,18 @@ fn drain_threshold_free_bytes(ring: &Ring) -> u64 {
     (ring.stored_file_header.size / 4).max(2 * JOURNAL_GROUP_ROOM)
 }
 
+/// Batches below this position must be drained to keep that many bytes free.
+fn position_to_drain_for_space(ring: &Ring) -> u64 {
+    (ring.end_position() + drain_threshold_free_bytes(ring))
+        .saturating_sub(ring.stored_file_header.size)
+}
+
 impl JournalState {
-    pub(super) fn on_file_created(&mut self, ring: Ring, direct_partitions: usize) {
+    pub(super) fn on_file_created(&mut self, ring: Ring, config: &JournalConfig) {
         assert_eq!(self.phase, JournalPhase::Stopped, "a running journal is not created again");
-        (self.ring, self.max_partitions_without_journal) = (Some(ring), direct_partitions);
+        self.ring = Some(ring);
+        self.growth = Growth::up_to(config.bytes);
+        self.max_partitions_without_journal = config.direct_partitions;
     }
 
     pub(super) fn start(&mut self) {
@@ -254,6 +271,7 @@ impl JournalState {
         ring.has_space()
             && !ring.has_too_many_unwritten_bytes(self.unwritten_bytes_max)
             && !is_paced
+            && !self.growth.blocks_appends(ring)
     }
 
     pub(super) fn offer_batch(
@@ -316,6 +334,17 @@ impl JournalState {
             self.add_waiter(awaited_level, waiter);
         }
         self.backlogs.push(owner, entry);
+        if let Some(ring) = self.ring.as_ref().filter(|ring| self.growth.may_be_requested(ring))
+            && self.oldest_needed_position(ring) < position_to_drain_for_space(ring)
+        {
+            self.growth.request();
+        }
+    }
+
+    /// The head that doubles the ring, if that is wanted and possible now.
+    fn grown_file_header(&self, ring: &Ring) -> Option<JournalHead> {
+        let head = self.current_file_header(ring).filter(|_| self.fault.is_none())?;
+        self.growth.doubled(ring, head)
     }
 
     pub(super) fn add_waiter(&mut self, level: Ack, waiter: JournalWaiter) {
@@ -415,9 +444,8 @@ impl JournalState {
         }
         let below = match self.fault {
             Some(_) => u64::MAX,
-            None => (ring.end_position() + drain_threshold_free_bytes(ring))
-                .saturating_sub(ring.stored_file_header.size)
-                .max(self.drain_below_position),
+            None if self.grown_file_header(ring).is_some() => self.drain_below_position,
+            None => position_to_drain_for_space(ring).max(self.drain_below_position),
         };
         if self.in_flight.drains < CONCURRENT_DRAINS_MAX
             && let Some(partition) = self.backlogs.next_to_drain(below)
@@ -437,6 +465,12 @@ impl JournalState {
         }
         if self.phase == JournalPhase::Closing {
             return None;
+        }
+        if !self.in_flight.storing_file_header
+            && let Some(head) = self.grown_file_header(ring)
+        {
+            self.in_flight.storing_file_header = true;
+            return Some(JournalStep::Grow { from: ring.stored_file_header.size, head });
         }
         let head = self
             .current_file_header(ring)
@@ -549,6 +583,18 @@ impl JournalState {
         }
         self.ticks_without_progress = 0;
         if is_repaired { FaultChange::Ended } else { FaultChange::Unchanged }
+    }
+
+    /// Records that the ring has grown and `head` is stored, or with `None` that it has not.
+    pub(super) fn on_growth_ended(&mut self, head: Option<JournalHead>) {
+        self.in_flight.storing_file_header = false;
+        let Some(ring) = &mut self.ring else { return };
+        match head {
+            Some(head) => ring.on_grown(head),
+            None => self.growth.postpone(ring),
+        }
+        self.counts.doublings += u64::from(head.is_some());
+        self.growth.end();
     }
 
     pub(super) fn is_running(&self) -> bool {

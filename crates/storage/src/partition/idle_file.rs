@@ -10,7 +10,6 @@ use corelog_io::{File, IoError, Lookup, Platform, Spawn};
 use super::Inner;
 use crate::appender::Appender;
 use crate::batch::Answer;
-use crate::dir::Durability;
 use crate::notice::Notice;
 use crate::resources::FileOf;
 use crate::resources::open_files::{
@@ -92,8 +91,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Opens and locks the active segment's file again.
     pub(super) async fn open_active_segment(self: &Rc<Self>) -> Result<FileOf<P>, IoError> {
         let active = self.view.segments.borrow().active_base_offset();
-        let writes = Durability::synced_if(self.config.enforce_fsync);
-        let file = self.files.dir.open_and_lock_segment(active, writes).await?;
+        let file = self.files.dir.open_and_lock_segment(active).await?;
         self.check_active_file_not_removed(Lookup::Found(file.id()))?;
         Ok(file)
     }

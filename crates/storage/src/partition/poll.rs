@@ -294,6 +294,7 @@ impl<D: Disk, A> WriterView for RefCell<Appender<D, A>> {
         LogExtent {
             start_offset: appender.start_offset(),
             visible_end: appender.readable_end_offset(),
+            retained_end: appender.retained_end_offset(),
             written_end: appender.written_end(),
             last_timestamp: appender.last_timestamp(),
         }

@@ -92,6 +92,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             && partition.fault().is_some_and(|it| it.error.is_read_only());
         new.is_durable_end_unknown
             .update(|it| it && (serves_unsynced || inner.is_durable_end_unknown.get()));
+        new.update_appender(|appender| appender.inherit_hidden_batches(&inner.appender.borrow()));
         partition.set_policy(inner.policy.get());
         new.view.visible_end_limit.set(inner.view.visible_end_limit.get());
         // A stored start is not carried over: recovery has read it, and lowered it if the log was cut.

@@ -26,7 +26,7 @@ use super::{Inner, Partition, Retention};
 use crate::batch::Answer;
 use crate::condition::Condition;
 use crate::consumers::StoresOffsets;
-use crate::dir::{CreateSegmentError, Durability};
+use crate::dir::CreateSegmentError;
 use crate::error::{AppendError, CloseError};
 use crate::notice::Notice;
 use crate::resources::FileOf;
@@ -80,8 +80,7 @@ async fn seal_and_start_next<P: Platform, A: Answer>(
     inner.update_appender_and_run_driver(|appender| appender.on_sealed(end));
     let next = async || {
         inner.prove_files_in_place().await.map_err(CreateSegmentError::Retryable)?;
-        let writes = Durability::synced_if(inner.config.enforce_fsync);
-        boxed(inner.files.dir.create_segment(end.next_offset, writes)).await
+        boxed(inner.files.dir.create_segment(end.next_offset)).await
     };
     let created = match next().await {
         Err(CreateSegmentError::Retryable(error))

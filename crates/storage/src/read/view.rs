@@ -66,8 +66,11 @@ impl ReaderKind {
 pub(crate) struct LogExtent {
     /// First retained offset.
     pub(crate) start_offset: u64,
-    /// The offset below which messages meet the topic's durability requirement and may be polled.
+    /// The offset below which messages have the level that their appends requested, and may be
+    /// polled.
     pub(crate) visible_end: u64,
+    /// The offset below which messages have the topic's lowest level.
+    pub(crate) retained_end: u64,
     /// The end of the data that has been written to the device.
     pub(crate) written_end: Mark,
     /// Timestamp of the last appended batch.
@@ -110,9 +113,13 @@ pub(crate) struct LogView<P: Platform> {
 impl<P: Platform> LogView<P> {
     /// Returns the offsets that `reader` may read.
     pub(crate) fn readable_offsets(&self, reader: ReaderKind) -> Result<Range<u64>, PollError> {
-        let extent = self.writer_view.extent();
+        let mut extent = self.writer_view.extent();
         if !self.status.allows(Operation::Poll) {
             return Err(PollError::Closed);
+        }
+        // A leader sends a batch to its followers while it writes its own copy.
+        if matches!(reader, ReaderKind::Replicator) && self.shared.has_replicas() {
+            extent.visible_end = extent.retained_end;
         }
         let end =
             self.readable_end(extent).min(self.first_hidden_offset(reader, extent.start_offset));

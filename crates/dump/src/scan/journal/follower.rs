@@ -127,9 +127,19 @@ impl JournalFollower {
             if !is_intact && !is_synced {
                 break;
             }
+            let group_end = found.as_ref().map_or(position + BLOCK as u64, |it| it.end_position);
             self.next_group_position =
-                found.as_ref().map_or(position + BLOCK as u64, |it| it.next_group_position);
+                if found.is_some() { head.next_group(group_end) } else { group_end };
             found.into_iter().flat_map(|it| it.records).try_for_each(|it| on(session, it))?;
+            // The ring may have grown since the file header was read, which extends this lap.
+            if self.next_group_position.is_multiple_of(head.size)
+                && let Some(now) = self.reread_file_header(session)?
+                && now.size != head.size
+                && now.start <= position
+            {
+                self.next_group_position = now.next_group(group_end);
+                return Ok(true);
+            }
             if !is_intact && !is_in_damage {
                 // The engine may have reused this group's space since the file header was read. The
                 // invalid bytes are then not damage.
@@ -185,8 +195,7 @@ struct RecordGroup<'a> {
     /// The records that verify.
     records: Vec<VerifiedRecord<'a>>,
     is_intact: bool,
-    /// The position of the next group.
-    next_group_position: u64,
+    end_position: u64,
 }
 
 /// Reads the group at `position`.
@@ -219,9 +228,5 @@ fn read_group<'a>(
         done = record.batch.end;
     }
     is_intact &= done == bytes.len();
-    Ok(Some(RecordGroup {
-        records,
-        is_intact,
-        next_group_position: head.next_group(position + len),
-    }))
+    Ok(Some(RecordGroup { records, is_intact, end_position: position + len }))
 }

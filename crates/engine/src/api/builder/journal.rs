@@ -10,6 +10,15 @@ use crate::machine::Resources;
 /// The default size of each journal.
 const DEFAULT_JOURNAL_BYTES: usize = 256 << 20;
 
+/// When the journals are created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum JournalMode {
+    Off,
+    OnDemand,
+    /// At startup, in their full size.
+    Allocated,
+}
+
 impl EngineBuilder {
     /// Whether partitions stay writable after a journal was lost. This is for a [state
     /// machine](Self::state_machine), whose embedder restores the lost batches from its own log,
@@ -19,39 +28,38 @@ impl EngineBuilder {
         self
     }
 
-    /// Gives each shard a journal, which takes the small batches of all its partitions in one write
-    /// and one sync. They reach their segments later, many at a time, so they are written twice.
-    /// Default false.
+    /// With true, allocates each shard's journal in full at startup, and gives a new partition its
+    /// directory on first use. With false, no journal is used. By default, the journal is
+    /// [created on demand](Self::journal_on_demand).
     ///
-    /// The journal takes batches below 64 KiB while that is cheaper for the device than writing
-    /// them to their segments, or as [`Self::journal_above`] describes. Acknowledgements give the
-    /// same guarantees as without it. A new partition gets its directory on first use.
+    /// A journal takes the batches below 64 KiB of all the shard's partitions in one synced write.
+    /// They reach their segments later, many at a time. It takes durable batches, and others while
+    /// that is cheaper for the device. Acknowledgements give the same guarantees as without it.
     ///
     /// It may be turned on or off at any start, because every start replays the journals that it
-    /// finds. Older releases refuse the directory until it has been opened without the journal. A
-    /// replica can use it only as a [state machine](Self::state_machine).
+    /// finds. A replica can use it only as a [state machine](Self::state_machine).
     pub fn journal(mut self, journal: bool) -> Self {
-        self.is_journal_enabled = journal;
+        self.journal_mode = if journal { JournalMode::Allocated } else { JournalMode::Off };
         self
     }
 
-    /// Allocates the [journal](Self::journal) only when journalling small batches first becomes
-    /// cheaper for the device than writing them to their segments, and uses it only while that
-    /// remains true. No effect with `journal(true)` or on a [replica](Self::replica). Default
-    /// false.
+    /// Whether a small [journal](Self::journal) is created once the load benefits from it, and grows
+    /// with that load. No effect after `journal(true)` or on a [replica](Self::replica). Default
+    /// true.
     ///
-    /// So that other programs can read the files, directories are created immediately, and a
-    /// partition's batches are copied to its segment on a flush and when its traffic stops. The
-    /// journals take at most a sixteenth of the free space. On a [state
-    /// machine](Self::state_machine), a flush with `Ack::Durable` does not copy them.
+    /// So that other programs can read the files, a partition's batches are copied to its segment on
+    /// a flush and when its traffic stops. The journals take at most a sixteenth of the free space.
+    /// On a [state machine](Self::state_machine), a flush with `Ack::Durable` does not copy them.
     pub fn journal_on_demand(mut self, on_demand: bool) -> Self {
-        self.journal_on_demand = on_demand;
+        if self.journal_mode != JournalMode::Allocated {
+            self.journal_mode = if on_demand { JournalMode::OnDemand } else { JournalMode::Off };
+        }
         self
     }
 
-    /// The size of each shard's journal, from 256 KiB to 4 GiB, rounded down to 4 KiB. It takes that much
-    /// disk space and up to that much memory. More partitions need more for the same speed. Default
-    /// 256 MiB, or less so that all journals take at most an eighth of the memory.
+    /// The size to which each shard's journal grows, from 256 KiB to 4 GiB, rounded down to 4 KiB. It
+    /// takes up to that much disk space and memory. More partitions need more for the same speed.
+    /// Default 256 MiB, or less so that all journals take at most an eighth of the memory.
     pub fn journal_bytes(mut self, bytes: usize) -> Self {
         self.journal_bytes = Some(bytes);
         self
@@ -79,17 +87,16 @@ impl EngineBuilder {
             let allowed = format!("a value from {min} (256 KiB) to {max} (4 GiB)");
             return Err(InvalidLimit { option: "journal_bytes", value, allowed });
         }
-        if self.is_journal_enabled && self.is_replica {
+        if self.journal_mode == JournalMode::Allocated && self.is_replica {
             let allowed = "either `journal` or `replica`".to_owned();
             return Err(InvalidLimit { option: "journal_bytes", value, allowed });
         }
         let bytes = corelog_io::align_down(value as u64);
-        let is_automatic = self.journal_on_demand && !self.is_journal_enabled && !self.is_replica;
         let settings = JournalSettings {
             file_bytes: bytes,
             unjournaled_partitions_max: self.unjournaled_partitions_max,
-            is_created_on_demand: is_automatic,
+            is_created_on_demand: self.journal_mode == JournalMode::OnDemand,
         };
-        Ok((self.is_journal_enabled || is_automatic).then_some(settings))
+        Ok((self.journal_mode != JournalMode::Off && !self.is_replica).then_some(settings))
     }
 }

@@ -11,7 +11,7 @@ impl EngineBuilder {
     /// The default of [`sync_interval`](Self::sync_interval).
     pub const DEFAULT_SYNC_INTERVAL: Duration = Duration::from_secs(5);
 
-    /// Sets how writes are made durable. By default each shard uses the method that it measures to
+    /// Sets how the journal's writes are made durable. By default each shard uses the method that it measures to
     /// be fastest. A write for which `method` is not [known to be safe](SyncMethod) is followed by
     /// `fdatasync`.
     pub fn sync_method(mut self, method: SyncMethod) -> Self {

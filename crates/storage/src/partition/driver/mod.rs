@@ -14,32 +14,27 @@ use std::time::Duration;
 
 use corelog_format::Mark;
 use corelog_io::task::then;
-use corelog_io::{BLOCK, Buf, Clock, File, IoError, Platform, Spawn, align_up};
+use corelog_io::{Clock, File, IoError, Platform, Spawn, align_up};
 
 pub(super) use self::appender_access::AppenderCell;
 pub(super) use self::panic_guard::PoisonOnPanic;
 use self::panic_guard::{AckPanicGuard, ClosePanicGuard};
 use super::Inner;
-use crate::appender::{
-    Action, Appender, DiskFullOutcome, StepContext, WriteScheduling, WrittenEnd,
-};
+use crate::appender::{Action, Appender, DiskFullOutcome, StepContext, WriteScheduling};
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
 use crate::condition::Condition;
 use crate::error::Fault;
 use crate::notice::Notice;
 use crate::read::WriterView;
-use crate::resources::scheduler::{IoClass, IoKind, IoRequest, ScheduledWriter, WriterState};
-use crate::resources::{BytesOf, FileOf};
+use crate::resources::BytesOf;
+use crate::resources::scheduler::{IoRequest, ScheduledWriter, WriterState};
 
 /// How long to wait before retrying when no buffer is free, when appends are ahead of a flush, or
 /// when timestamps have reached the upper bound that the clock allows.
 const BLOCKED_APPEND_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// Timestamps that are ahead of the wall clock by more than this are reported.
 const TIMESTAMP_AHEAD_OF_CLOCK_WARNING_US: u64 = 10_000_000;
-
-/// Zeros are written ahead of the tail in pieces of at most this size.
-const ZERO_FILL_CHUNK_BYTES: usize = 1 << 20;
 
 impl<P: Platform, A: Answer> ScheduledWriter for Inner<P, A> {
     fn state(&self) -> &WriterState {
@@ -332,12 +327,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     fn on_write_completed(self: &Rc<Self>, id: u64, outcome: Result<(), IoError>) {
         match outcome {
             Ok(()) => {
-                let written_end = self.appender.borrow_mut().on_write_completed(id);
+                self.appender.borrow_mut().on_write_completed(id);
                 self.cache_written_chunks();
                 self.release_unwritten_buffers();
-                if written_end == WrittenEnd::Advanced && self.config.enforce_fsync {
-                    self.schedule_checkpoint();
-                }
             }
             Err(error) => {
                 self.appender.borrow_mut().on_write_failed(id);
@@ -387,7 +379,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let reserved = self.appender.borrow().allocated_bytes();
         let from = align_up(reserved);
         let fault = match file.extend(from, to).await {
-            Ok(()) => self.write_zeros(&file, from, to).await.err(),
+            Ok(()) if self.appender.borrow().syncs_allocations() => file.sync().await.err(),
+            Ok(()) => None,
             Err(error) if error.is_full() => {
                 // After a failed allocation, ext4 keeps the blocks that it did allocate, which use
                 // up all the free space. Truncate the file to release them. If that fails too, the
@@ -408,31 +401,6 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             None => self.report_space_available(),
         }
         self.run_driver();
-    }
-
-    /// Fills newly allocated space with zeros, so that a small synced write to it changes no file
-    /// system metadata. The zeros and the file's length are durable before the tail reaches them.
-    async fn write_zeros(&self, file: &FileOf<P>, from: u64, to: u64) -> Result<(), IoError> {
-        if !self.config.enforce_fsync {
-            return Ok(());
-        }
-        let mut at = if self.appender.borrow().should_zero_fill() { from } else { to };
-        while at < to {
-            let len = (to - at)
-                .min(ZERO_FILL_CHUNK_BYTES.min(self.shared.max_request_bytes()) as u64)
-                as usize;
-            // Without a buffer the blocks are not zero-filled, which makes later writes slower but
-            // is still correct.
-            let Some(mut buf) = self.shared.alloc(len) else { break };
-            buf.as_mut().fill(0);
-            self.shared
-                .write_at(IoClass::Awaited, IoKind::SyncedWrite, file, buf.freeze(len), at)
-                .await?;
-            self.view.counters.add(|c| &c.bytes_zeroed, len as u64);
-            at += len as u64;
-        }
-        debug_assert!(to.is_multiple_of(BLOCK as u64));
-        file.sync().await
     }
 
     /// Poisons the partition, which then refuses appends until it is reopened. Only the first fault

@@ -159,7 +159,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 set_len_and_sync(&*self.active_segment().file, len).await?
             }
             RecoveryStep::ReleasePreallocatedSpace { segment, len } => {
-                let file = dir.open_and_lock_segment(segment, Durability::Unsynced).await?;
+                let file = dir.open_and_lock_segment(segment).await?;
                 let allocated = file.len().await?;
                 if allocated > len && allocated == align_up(allocated) && !file.is_linked().await? {
                     set_len_and_sync(&file, len).await?;
@@ -211,8 +211,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
     }
 
     async fn open_as_active(&mut self, segment: u64) -> Result<(), IoError> {
-        let writes = Durability::synced_if(self.config.enforce_fsync);
-        let file = self.dir.open_and_lock_segment(segment, writes).await?;
+        let file = self.dir.open_and_lock_segment(segment).await?;
         self.active_segment = Some(ActiveSegment { base_offset: segment, file: Rc::new(file) });
         Ok(())
     }
@@ -233,8 +232,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
 
     async fn create_segment(&mut self, segment: u64) -> Result<(), IoError> {
         self.close_active().await?;
-        let writes = Durability::synced_if(self.config.enforce_fsync);
-        let created = boxed(self.dir.create_segment(segment, writes)).await;
+        let created = boxed(self.dir.create_segment(segment)).await;
         let file = created.map_err(
             |(CreateSegmentError::Retryable(error) | CreateSegmentError::Fatal(error))| error,
         )?;
@@ -244,7 +242,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
 
     async fn quarantine_segment(&mut self, segment: u64, used_bytes: u64) -> Result<(), IoError> {
         let (dir, name) = (self.dir, segment_file_name(segment));
-        let file = dir.open_and_lock_segment(segment, Durability::Unsynced).await?;
+        let file = dir.open_and_lock_segment(segment).await?;
         if used_bytes > 0 && !file.is_linked().await? {
             set_len_and_sync(&file, used_bytes).await?;
         }
@@ -272,7 +270,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
         // reappear and describe other batches.
         dir.remove(&name).await?;
         dir.sync().await?;
-        let file = dir.open_and_lock_segment(end.segment, Durability::Unsynced).await?;
+        let file = dir.open_and_lock_segment(end.segment).await?;
         if must_copy || file.is_linked().await? {
             boxed(self.replace_by_copy(end.segment, &file, end.position)).await?;
         } else {

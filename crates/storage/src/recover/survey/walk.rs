@@ -16,7 +16,7 @@ use super::{DirSurvey, non_crash_damage};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::dir::manifest::empty_segment_mark;
-use crate::dir::{DirReader, Durability, read_range_double_checked};
+use crate::dir::{DirReader, read_range_double_checked};
 use crate::recover::decision_table::{
     DataAfterStop, DurabilityProof, RecoveryAction, RecoveryRule, StopPosition, TailFacts,
     WalkStopReason, find_rule,
@@ -116,10 +116,7 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
         {
             let locked = file.insert(Rc::new(match space {
                 DiskWritability::ReadOnly => dir.open_and_lock_segment_read_only(segment).await?,
-                _ => {
-                    dir.open_and_lock_segment(segment, Durability::synced_if(config.enforce_fsync))
-                        .await?
-                }
+                _ => dir.open_and_lock_segment(segment).await?,
             }));
             boxed(walked.walk_segment(dir, config, survey, segment, locked)).await?;
         } else {

@@ -248,7 +248,6 @@ fn enforce_fsync_delays_acknowledgement_and_visibility_until_data_is_durable() {
         assert_eq!(log.watermarks().durable(), 1);
         assert!(reply.ok().is_some());
         assert_eq!(poll(&log, From::First, 10, 1000).await.unwrap().message_count, 1);
-        assert!(log.stats().bytes_zeroed > 0, "blocks are written before the tail reaches them");
     });
 }
 

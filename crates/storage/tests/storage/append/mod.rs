@@ -8,6 +8,7 @@ mod resource_bounds;
 mod stable_end_offset;
 mod sync_order;
 mod tail_lengths;
+mod visibility;
 mod write_budget;
 mod write_handle_limit;
 mod write_sizes;

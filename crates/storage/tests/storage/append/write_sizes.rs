@@ -85,6 +85,6 @@ fn large_durable_batches_are_written_once() {
             append_and_flush(&log, &batch(tag, &[1_000_000]), Ack::Durable).await;
         }
         let stats = log.stats();
-        assert!(stats.bytes_written + stats.bytes_zeroed <= stats.bytes * 11 / 10, "{stats:?}");
+        assert!(stats.bytes_written <= stats.bytes * 11 / 10, "{stats:?}");
     });
 }

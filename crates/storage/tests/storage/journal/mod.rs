@@ -5,6 +5,7 @@ mod damage;
 mod exact_trim;
 mod exactly_once;
 mod faults;
+mod growth;
 mod polls;
 mod snapshots;
 mod test_shard;

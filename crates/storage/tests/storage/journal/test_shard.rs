@@ -29,6 +29,8 @@ pub(super) struct ShardSetup {
     pub(super) config: LogConfig,
     pub(super) limits: SharedLimits,
     pub(super) accepts_journal_loss: bool,
+    /// The size to which the ring grows.
+    pub(super) grows_to: Option<u64>,
 }
 
 impl ShardSetup {
@@ -41,6 +43,7 @@ impl ShardSetup {
             config,
             limits,
             accepts_journal_loss: false,
+            grows_to: None,
         }
     }
 
@@ -148,7 +151,9 @@ impl<'a> TestShard<'a> {
         if self.sim.disk().exists(JOURNAL_FILE) {
             self.sim.disk().delete(JOURNAL_FILE).unwrap();
         }
-        let mut config = JournalConfig::new(JOURNAL_FILE.into(), RING_BYTES, self.sim.steps());
+        let bytes = self.setup.grows_to.unwrap_or(RING_BYTES);
+        let mut config = JournalConfig::new(JOURNAL_FILE.into(), bytes, self.sim.steps());
+        config.grows = self.setup.grows_to.is_some();
         config.direct_partitions = self.setup.max_partitions_without_journal;
         self.sim.run(self.journal.create(&config)).unwrap();
         self.journal.start();

@@ -39,16 +39,40 @@ fn batches_of_10_kb_use_the_journal_only_if_iops_are_scarce() {
 }
 
 #[test]
-fn durable_producers_use_the_journal_only_if_they_can_share_writes() {
-    for (producers, is_used) in [(1, false), (16, true)] {
-        let (shard, each) =
-            (TestShard::new(16, DISK_IOPS_PER_SHARD).with_automatic_journal(), 16 / producers);
-        (0..producers).for_each(|at| {
-            _ = shard.spawn_producer(at * each..(at + 1) * each, 100, Ack::Durable, 200)
-        });
-        shard.run_ms_and_measure_rates(3_000);
-        assert_eq!(shard.journal.stats().batches > 0, is_used, "{producers}");
+fn durable_appends_use_the_journal_unless_they_are_large_or_rare() {
+    for (bytes, pause_us, is_used) in
+        [(100, 200, true), (60_000, 200, true), (70_000, 200, false), (100, 1_100_000, false)]
+    {
+        let shard = TestShard::new(1, DISK_IOPS_PER_SHARD).with_automatic_journal();
+        shard.spawn_producer(0..1, bytes, Ack::Durable, pause_us);
+        shard.run_ms_and_measure_rates(200 + pause_us / 10);
+        shard.run_ms_and_measure_rates(500);
+        assert_eq!(shard.journal.stats().batches > 0, is_used, "{bytes} bytes, {pause_us} us");
     }
+}
+
+#[test]
+fn many_durable_producers_share_the_writes_of_a_slow_disk() {
+    let shard = TestShard::new(500, DISK_IOPS_PER_SHARD).with_automatic_journal();
+    for producer in 0..125 {
+        shard.spawn_producer(4 * producer..4 * producer + 4, 1_000, Ack::Durable, 200);
+    }
+    shard.run_ms_and_measure_rates(3_000);
+    let (writes, bytes) = shard.run_ms_and_measure_rates(5_000);
+    let sends = bytes / batch(1, &[1_000]).len() as u64;
+    assert!(sends >= 20 * writes, "{sends} sends in {writes} writes");
+}
+
+#[test]
+fn a_partition_with_mixed_levels_stays_in_the_journal() {
+    let shard = TestShard::new(1, DISK_IOPS_PER_SHARD).with_automatic_journal();
+    shard.spawn_producer(0..1, 100, Ack::Durable, 2_000);
+    shard.spawn_producer(0..1, 100, Ack::Appended, 2_000);
+    shard.run_ms_and_measure_rates(1_000);
+    let unjournaled = || shard.shared.counts().batches - shard.journal.stats().batches;
+    let before = unjournaled();
+    shard.run_ms_and_measure_rates(500);
+    assert_eq!(unjournaled(), before);
 }
 
 #[test]

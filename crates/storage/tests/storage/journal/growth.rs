@@ -1,0 +1,52 @@
+//! A journal that starts small and doubles under load.
+
+use corelog_format::JOURNAL_RING_AT;
+use corelog_io::IoOp;
+use corelog_io::sim::{Fault, Sim, errno};
+
+use super::test_shard::{JOURNAL_FILE, RING_BYTES, ShardSetup, TestShard};
+
+const BYTES_MAX: u64 = 4 * RING_BYTES;
+
+fn growing_shard(sim: &Sim) -> TestShard<'_> {
+    ShardSetup { grows_to: Some(BYTES_MAX), ..ShardSetup::new(4) }.start(sim)
+}
+
+#[test]
+fn a_journal_doubles_instead_of_draining_until_it_has_its_largest_size() {
+    let sim = Sim::new(1);
+    let mut shard = growing_shard(&sim);
+    let file_len = || sim.disk().contents(JOURNAL_FILE).unwrap().len() as u64;
+    assert_eq!(file_len(), JOURNAL_RING_AT + RING_BYTES);
+    shard.append_rounds(150, 0..4, 100);
+    assert_eq!((shard.stats().capacity_bytes, shard.stats().drains), (BYTES_MAX, 0));
+    shard.append_rounds(300, 0..4, 100);
+    assert!(shard.stats().drains > 0);
+    assert_eq!(file_len(), JOURNAL_RING_AT + BYTES_MAX);
+    shard.assert_survives_power_cut();
+}
+
+#[test]
+fn a_journal_that_could_not_grow_keeps_working_and_grows_in_a_later_lap() {
+    let sim = Sim::new(1);
+    let mut shard = growing_shard(&sim);
+    sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Allocate).on(JOURNAL_FILE));
+    shard.append_rounds(90, 0..4, 100);
+    assert_eq!((shard.stats().capacity_bytes, shard.stats().faults), (RING_BYTES, 0));
+    shard.append_rounds(600, 0..4, 100);
+    assert_eq!((shard.stats().capacity_bytes, shard.stats().batches), (BYTES_MAX, 4 * 690));
+    shard.assert_survives_power_cut();
+}
+
+#[test]
+fn a_power_cut_loses_nothing_while_growth_is_slower_than_the_appends() {
+    for rounds in 4..14 {
+        let sim = Sim::new(rounds);
+        let mut shard = growing_shard(&sim);
+        let delay = std::time::Duration::from_millis(200);
+        sim.disk().inject(Fault::delay(delay).of(IoOp::Allocate).on(JOURNAL_FILE).for_ever());
+        shard.append_rounds(rounds as usize, 0..4, 12_000);
+        assert_eq!(shard.stats().batches, 4 * rounds);
+        shard.assert_survives_power_cut();
+    }
+}
