@@ -93,6 +93,10 @@ impl ManifestBounds {
         }
     }
 
+    fn first_visible_offset(self) -> u64 {
+        self.start_offset.max(self.visible_start_offset)
+    }
+
     /// Whether these bounds equal `older`, or differ only in that the durable mark has advanced
     /// over appended batches. A mark at the start of a segment does not count as such an advance,
     /// because it may have jumped over a gap in the offsets.
@@ -118,6 +122,8 @@ pub(crate) struct ManifestState {
     is_last_mark_write_durable: bool,
     /// Whether a commit has failed, so that the file may hold the uncommitted bounds.
     needs_rollback: bool,
+    /// The bounds in the older slot, if the manifest was loaded with a higher start in the newer one.
+    bounds_before_incomplete_trim: Option<Box<ManifestBounds>>,
 }
 
 impl ManifestState {
@@ -132,6 +138,19 @@ impl ManifestState {
 
     pub(crate) fn are_slots_consistent(&self) -> bool {
         self.are_slots_consistent
+    }
+
+    /// Treats a trim that has reached only one slot as a failed commit, if `has_segment` confirms that
+    /// the first segment of the earlier bounds still exists. The slot that records the trim may not
+    /// be durable, so its start must not be used unless the manifest is rewritten first.
+    pub(crate) fn revert_incomplete_trim(&mut self, has_segment: impl Fn(u64) -> bool) {
+        let earlier = self.bounds_before_incomplete_trim.take();
+        if let Some(earlier) = earlier.filter(|it| has_segment(it.local_start_offset)) {
+            self.bounds = *earlier;
+            // The rollback must overwrite the slot that may not be durable first.
+            self.next_slot = self.next_slot.other();
+            self.needs_rollback = true;
+        }
     }
 }
 
@@ -179,6 +198,12 @@ impl<P: Platform> PartitionDir<P> {
             are_slots_consistent: older
                 .is_some_and(|older| bounds.equals_or_only_advances_mark(older)),
             is_older_slot_stale: older != Some(bounds),
+            bounds_before_incomplete_trim: older
+                .filter(|older| {
+                    older.first_visible_offset() < bounds.first_visible_offset()
+                        || older.start_offset < bounds.start_offset
+                })
+                .map(Box::new),
             ..ManifestState::default()
         }))
     }

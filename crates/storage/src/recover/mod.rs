@@ -104,7 +104,8 @@ pub(crate) async fn open<P: Platform>(
     let (mut report, mut fault) = (OpenReport::default(), None);
     for round in 0..context.recovery_rounds_max() {
         let reader = DirReader::new(&dir);
-        let (mut survey, manifest) = boxed(DirSurvey::read(&reader)).await?;
+        let (mut survey, manifest) =
+            boxed(DirSurvey::read(&reader, context.disk_writability)).await?;
         if survey.has_quarantine_dir && !journaled.is_empty() {
             survey.read_recorded_journal_tears(&reader).await?;
         }
@@ -243,7 +244,8 @@ pub(crate) async fn apply_change<P: Platform>(
     config: &LogConfig,
     change: ClosedLogChange,
 ) -> Result<(), OpenError> {
-    let (survey, manifest) = boxed(DirSurvey::read(&DirReader::new(dir))).await?;
+    let (survey, manifest) =
+        boxed(DirSurvey::read(&DirReader::new(dir), DiskWritability::Writable)).await?;
     let lost =
         || IoError::other(IoOp::Read, dir.path(MANIFEST_FILE), "the manifest became unreadable");
     let steps = change.plan(&survey, survey.bounds.ok_or_else(lost)?, dir.shared.tier().is_some());

@@ -21,6 +21,7 @@ use corelog_format::{
 use corelog_io::task::boxed;
 use corelog_io::{File, IoError, Platform, found, sort};
 
+use super::plan::DiskWritability;
 use crate::config::Place;
 use crate::consumers::OffsetFilePresence;
 use crate::dir::DirReader;
@@ -86,9 +87,11 @@ pub(super) struct DirSurvey {
 }
 
 impl DirSurvey {
-    /// Lists the directory and reads the manifests. At most two segments are opened.
+    /// Lists the directory and reads the manifests. At most two segments are opened. Unless the disk
+    /// is `Writable`, the manifest will not be rewritten, so an incomplete trim does not apply.
     pub(super) async fn read<P: Platform>(
         dir: &DirReader<'_, P>,
+        disk_writability: DiskWritability,
     ) -> Result<(DirSurvey, Option<ManifestState>), OpenError> {
         let (location, mut survey) = (dir.location, DirSurvey::default());
         let Some(names) = found(dir.list(&location.dir).await)? else {
@@ -116,7 +119,11 @@ impl DirSurvey {
                 dir.load_bucket_manifest_copy().await?.map(Box::new);
         }
         match boxed(dir.load_manifest()).await? {
-            LoadedManifest::Valid(manifest) => {
+            LoadedManifest::Valid(mut manifest) => {
+                if disk_writability != DiskWritability::Writable {
+                    manifest
+                        .revert_incomplete_trim(|it| survey.segment_first_offsets.contains(&it));
+                }
                 (survey.bounds, survey.manifest_may_be_unsynced) =
                     (Some(manifest.bounds()), !manifest.are_slots_consistent());
                 let first = boxed(survey.first_local_offset(dir, manifest.bounds())).await?;

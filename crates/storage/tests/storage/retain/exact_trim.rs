@@ -189,6 +189,52 @@ fn segments_whose_deletion_has_failed_are_deleted_once_the_disk_works() {
 }
 
 #[test]
+fn a_recovery_that_cannot_write_reports_no_start_that_a_power_cut_can_undo() {
+    for is_exact in [false, true] {
+        let mut readable_failed_writes = 0;
+        for seed in 0..24 {
+            let sim = Sim::new(seed);
+            sim.run(async {
+                let (log, _) = log_with_batches(&sim, 20, Ack::Durable).await;
+                sim.clock().sleep(Duration::from_secs(2)).await;
+                let fault = Fault::fail(errno::ENOSPC).of(IoOp::Write).from_nth(1 + seed % 2);
+                sim.disk().inject(fault.for_ever());
+                match is_exact {
+                    true => log.delete_before(4).await.unwrap_err(),
+                    false => log.trim(54).await.unwrap_err(),
+                };
+                let slots =
+                    sim.disk().contents(default_location().dir.join(MANIFEST_FILE)).unwrap();
+                let (newer, _) = PartitionManifest::pick(&slots[..SLOT_LEN], &slots[SLOT_LEN..])
+                    .unwrap()
+                    .unwrap();
+                let shows_trim = newer.visible_start.max(newer.tiered.log_start) > 0;
+                readable_failed_writes += u64::from(shows_trim && seed % 2 == 0);
+            });
+            sim.disk().process_kill(seed);
+            sim.disk().lift_all();
+            sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).for_ever());
+            let reported = sim.run(async {
+                let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
+                assert_eq!(report.damage, [], "seed {seed}");
+                let start = log.visible_watermarks().start();
+                assert_visible_offsets(&log, start..60).await;
+                start
+            });
+            sim.disk().power_cut(seed);
+            sim.disk().lift_all();
+            sim.run(async {
+                let log = open(sim.platform(), small_segment_config()).await;
+                let start = log.visible_watermarks().start();
+                assert!(start >= reported, "seed {seed}: {start} after {reported}");
+                assert_visible_offsets(&log, start..60).await;
+            });
+        }
+        assert!(readable_failed_writes > 0, "no failed write has changed the manifest");
+    }
+}
+
+#[test]
 fn a_recovery_that_cannot_write_reports_the_start() {
     let sim = Sim::new(1);
     sim.run(async {
