@@ -1,6 +1,9 @@
 //! Checks an idle engine: caches are within their budgets, disk space is released, and retention
 //! has finished.
 
+use std::time::Duration;
+
+use corelog_io::sim::Sim;
 use corelog_io::{BLOCK, Clock, Platform};
 
 use crate::coverage_probes::Probe;
@@ -14,6 +17,8 @@ use crate::world::World;
 const IDLE_WAIT_US: u64 = 3_000_000;
 /// A retention pass that takes longer than this is overdue.
 const RETENTION_PASS_MAX_US: u64 = 1_500_000;
+/// How long a background read of a segment may take on a disk without faults.
+const READ_IN_FLIGHT_MAX_US: u64 = 1_000_000;
 
 /// Waits until the engine is idle, then checks memory, retention and disk space.
 pub(crate) async fn check_idle_state(world: &World, engine: &Engine) {
@@ -108,9 +113,55 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
 /// Checks that no deleted file still occupies space, which would mean that a handle to it was not
 /// closed.
 async fn check_no_disk_space_leaked(world: &World) {
-    let disk = world.sim.disk();
-    let (used, file_bytes) = (disk.used(), disk.named_bytes());
-    if used != file_bytes {
-        world.fail(format!("idle, and {used} bytes are taken, but files have only {file_bytes}"));
+    if let Err(violation) = wait_until_deleted_files_are_closed(&world.sim).await {
+        world.fail(violation);
+    }
+}
+
+/// A deletion does not wait for reads, so a read in flight keeps a deleted file open until it ends.
+/// Retention runs right up to this check, and may also start the verification of a segment that it
+/// then deletes. A handle has therefore leaked only if it stays open.
+async fn wait_until_deleted_files_are_closed(sim: &Sim) -> Result<(), String> {
+    let deadline_us = sim.clock().monotonic_us() + READ_IN_FLIGHT_MAX_US;
+    loop {
+        let used = sim.disk().used();
+        let file_bytes = sim.disk().named_bytes();
+        if used == file_bytes {
+            return Ok(());
+        }
+        if sim.clock().monotonic_us() >= deadline_us {
+            return Err(format!(
+                "idle, and {used} bytes are taken, but files have only {file_bytes}"
+            ));
+        }
+        sim.clock().sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use corelog_io::{Disk, File, Open, Spawn};
+
+    use super::*;
+
+    #[test]
+    fn a_deleted_file_has_leaked_only_if_it_stays_open() {
+        for (open_for_ms, has_leaked) in [(5, false), (2_000, true)] {
+            let sim = Sim::new(1);
+            let path = Path::new("/segment");
+            sim.disk().put(path, &[1; BLOCK]).unwrap();
+            sim.run(async {
+                let file = sim.disk().open(path, Open::default()).await.unwrap();
+                sim.disk().remove(path).await.unwrap();
+                let clock = sim.clock().clone();
+                sim.platform().spawn().spawn(async move {
+                    clock.sleep(Duration::from_millis(open_for_ms)).await;
+                    file.close().await.unwrap();
+                });
+                assert_eq!(wait_until_deleted_files_are_closed(&sim).await.is_err(), has_leaked);
+            });
+        }
     }
 }
