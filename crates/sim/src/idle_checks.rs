@@ -77,10 +77,9 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
     let mut segments: Vec<_> =
         segments.into_iter().filter(|(first, _)| *first <= marks.appended()).collect();
     // After an exact trim the log may begin inside its oldest segment. If it is empty, that segment
-    // is replaced too, unless a shortage prevents the roll.
+    // is replaced too: a roll that a shortage has prevented is retried.
     let may_begin_inside = part.oracle.borrow().is_exact_start(marks.start())
-        && (marks.start() < marks.appended()
-            || world.injected_faults.borrow().has_errors_or_shortages());
+        && (marks.start() < marks.appended() || world.injected_faults.borrow().has_io_errors());
     let oldest = match segments.iter().rfind(|(first, _)| *first <= marks.start()) {
         Some((first, _)) if may_begin_inside => *first,
         _ => marks.start(),

@@ -35,6 +35,8 @@ pub(super) trait PartitionControl {
     /// Deletes the segments below `start`, to repeat a trim that the bucket's manifest has already
     /// recorded.
     fn trim(self: Rc<Self>, start: u64) -> BoxedTask;
+    /// Deletes the segments below the visible start in the background, if there are any.
+    fn delete_hidden_segments(self: Rc<Self>);
     /// Raises the log's start offset to `start`, which the manifest has recorded.
     fn raise_start_offset(&self, start: u64);
     /// Keeps new timestamps above that of a repaired batch.
@@ -73,6 +75,10 @@ impl<P: Platform, A: Answer> PartitionControl for Inner<P, A> {
             Partition { inner: self }.begin_trim(start, DeletionReason::TrimAlreadyCommitted),
             drop,
         ))
+    }
+
+    fn delete_hidden_segments(self: Rc<Self>) {
+        Partition { inner: self }.delete_hidden_segments_in_background();
     }
 
     fn raise_start_offset(&self, start: u64) {

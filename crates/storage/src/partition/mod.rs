@@ -9,6 +9,7 @@ mod control;
 mod drain;
 mod driver;
 mod files;
+mod hidden_segments;
 mod idle_file;
 mod log_size;
 mod lost_directory;
@@ -57,6 +58,7 @@ use self::checkpoint::CheckpointState;
 use self::drain::JournalLink;
 use self::driver::AppenderCell;
 use self::files::LogFiles;
+use self::hidden_segments::HiddenSegmentDeletion;
 use self::log_size::HiddenPrefix;
 use self::publish::Tiering;
 use self::repair::Repairer;
@@ -152,6 +154,7 @@ struct Inner<P: Platform, A: Answer> {
     is_durable_end_unknown: Cell<bool>,
     running_trims: TaskTracker,
     hidden_prefix: Cell<HiddenPrefix>,
+    hidden_segment_deletion: HiddenSegmentDeletion,
     tiering: Option<Rc<Tiering<P>>>,
     /// The repairer, which is created on first use.
     repairer: OnceCell<Rc<Repairer<P>>>,
@@ -424,6 +427,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 is_durable_end_unknown: Cell::new(opened.unsynced_from.is_some()),
                 running_trims: TaskTracker::default(),
                 hidden_prefix: Cell::default(),
+                hidden_segment_deletion: HiddenSegmentDeletion::default(),
                 tiering: Tiering::new(&files, shared_repairer, is_start_unknown),
                 repairer,
                 view,

@@ -102,6 +102,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if let Some(repairer) = inner.repairer.get() {
             partition.set_repair_source(repairer.source.borrow().clone());
         }
+        partition.delete_hidden_segments_in_background();
         Ok((partition, report))
     }
 }

@@ -6,20 +6,18 @@
 //! | The messages below the offset become durable | The log is unchanged |
 //! | The offset is stored in the manifest, in place, so that a full disk does not prevent it | The messages are hidden |
 //! | Polls begin at the offset | The same |
-//! | The segments wholly below it are trimmed | The next startup trims the rest |
-//! | The active segment is rolled and trimmed, if no message is left in it | The next deletion rolls it |
+//! | The segments wholly below it are deleted, by `hidden_segments` | The next startup deletes the rest |
 //!
 //! A stored start never exceeds the end of the log, so it cannot hide a later message. If recovery
 //! finds a shorter log, it lowers the start before the partition accepts an append.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use corelog_io::task::boxed;
-use corelog_io::{Clock, IoError, IoOp, Platform};
+use corelog_io::{IoError, IoOp, Platform};
 
 use super::files::LogFiles;
-use super::trim::{permit_unless_postponed, start_offset_after_trim};
+use super::trim::permit_unless_postponed;
 use super::{Inner, Partition, Trimmed};
 use crate::batch::{Ack, Answer};
 use crate::canary::{self, Canary};
@@ -29,10 +27,6 @@ use crate::error::{AppendError, TrimError};
 use crate::signal::Promise;
 use crate::tier::deletion_permit::DeletionReason;
 use crate::watermarks::Watermarks;
-
-/// How often the deletion of hidden segments is attempted while a backup is copying them, or the
-/// manifest cannot be written.
-const DELETION_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// Deletes exactly the messages below `offset`, whether or not consumers have read them. When the
@@ -75,11 +69,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let dropped_before = dropped_segments();
         self.store_visible_start(offset).await?;
         inner.tiering.iter().for_each(|tiering| tiering.schedule_due_jobs());
-        // The sealed segments go first, because a roll needs space.
         self.delete_hidden_segments().await?;
-        if self.roll_if_all_hidden().await {
-            self.delete_hidden_segments().await?;
-        }
         inner.measure_hidden_prefix().await;
         let segments = (dropped_segments() - dropped_before) as usize;
         Ok(Trimmed { start: self.visible_watermarks().start(), segments })
@@ -119,36 +109,6 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         Ok(())
     }
 
-    /// Deletes the segments below the visible start, which is stored. If that is not possible now, it
-    /// is left to a background task.
-    async fn delete_hidden_segments(&self) -> Result<(), TrimError> {
-        match boxed(self.trim(self.inner.view.visible_start.get())).await {
-            Ok(_) => {}
-            Err(TrimError::Remove { error, .. }) => {
-                return Err(TrimError::Remove { start: self.visible_watermarks().start(), error });
-            }
-            Err(_) => self.delete_hidden_segments_in_background(),
-        }
-        Ok(())
-    }
-
-    /// Seals the active segment if the log has no visible message. Returns whether it tried.
-    async fn roll_if_all_hidden(&self) -> bool {
-        let inner = &self.inner;
-        let is_empty = || inner.view.visible_start.get() >= self.watermarks().appended();
-        if is_empty() && inner.appender.borrow().undrained_bytes() > 0 {
-            inner.spawn_drain();
-            inner.wait_briefly_while(|| inner.journal_link().is_draining()).await;
-        }
-        // A request to roll is ignored while the previous roll is in flight.
-        inner.wait_briefly_while(|| is_empty() && inner.appender.borrow().is_rolling()).await;
-        let is_due = is_empty();
-        if is_due {
-            inner.roll_early().await;
-        }
-        is_due
-    }
-
     /// Hides the messages below `start` from polls, and deletes the segments wholly below it in the
     /// background, after any backup. A value below an earlier one has no effect. Unlike
     /// [`Partition::delete_before`], this does not store `start`, which may be beyond the end.
@@ -162,40 +122,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if self.inner.policy.get().ignore_consumers {
             self.report_unread_messages_deleted(previous.max(self.watermarks().start())..start);
         }
-        self.spawn_deletion_of_hidden_segments(self.requested_trim_reason());
-    }
-
-    /// Deletes the segments that a backup, a crash or a late roll has left below the visible start.
-    /// No caller has requested that now, so it follows the rules of retention.
-    pub(super) fn delete_hidden_segments_in_background(&self) {
-        self.spawn_deletion_of_hidden_segments(DeletionReason::Retention {
-            keeps_unconsumed: false,
-        });
-    }
-
-    fn spawn_deletion_of_hidden_segments(&self, reason: DeletionReason) {
-        let start = self.inner.view.visible_start.get();
-        if start_offset_after_trim(&self.inner, start).is_none() {
-            return;
-        }
-        let partition = self.clone();
-        self.inner.spawn(async move {
-            let inner = &partition.inner;
-            if let DeletionReason::Retention { .. } = reason {
-                inner.view.status.wait_until_allowed_or_refused(Operation::Retain).await;
-            }
-            // A retention pass ignores hidden segments, and an idle log does not roll, so retry here.
-            // Without a permit, the deletion is left to the next roll, deletion or startup.
-            while inner.files.is_maintenance_allowed()
-                && inner.view.visible_start.get() == start
-                && matches!(
-                    partition.begin_trim(start, reason).await,
-                    Err(TrimError::BackupRunning | TrimError::Manifest(_))
-                )
-            {
-                inner.shared.platform().clock().sleep(DELETION_RETRY_INTERVAL).await;
-            }
-        });
+        self.delete_hidden_segments_in_background();
     }
 
     /// Returns the watermarks as consumers see them: their start is the first message that is not

@@ -229,6 +229,7 @@ impl<P: Platform> Tiering<P> {
             }
         }
         if job == TierJob::UpdateBucket {
+            self.log.partition().delete_hidden_segments();
             self.schedule_due_jobs();
         }
     }

@@ -1,5 +1,6 @@
 //! Exact trims of batches that are only in the journal.
 
+use corelog_format::segment_file_name;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Sim, errno};
 
@@ -13,6 +14,11 @@ fn trimmed_shard(sim: &Sim, offset: u64) -> TestShard<'_> {
     assert_eq!(shard.stats().batches, 5);
     shard.run(async { shard.logs[0].delete_before(offset).await }).unwrap();
     shard
+}
+
+fn segment_names(sim: &Sim) -> Vec<String> {
+    let files = sim.disk().files().into_iter().filter(|path| path.starts_with(partition_dir(0)));
+    files.map(|it| file_name(&it)).filter(|it| it.ends_with(".log")).collect()
 }
 
 #[test]
@@ -37,13 +43,26 @@ fn a_replay_keeps_the_start_even_if_it_cannot_write_the_segment() {
 fn a_trim_to_the_end_drains_the_journal_and_replaces_the_active_segment() {
     let sim = Sim::new(1);
     let mut shard = trimmed_shard(&sim, 5);
-    let files = sim.disk().files().into_iter().filter(|path| path.starts_with(partition_dir(0)));
-    let logs = Vec::from_iter(files.map(|it| file_name(&it)).filter(|it| it.ends_with(".log")));
-    assert_eq!(logs, [format!("{:020}.log", 5)]);
+    assert_eq!(segment_names(&sim), [segment_file_name(5)]);
     shard.append_rounds(2, 0..1, 100);
     shard.run(async { shard.logs[0].delete_before(6).await }).unwrap();
     let shard = shard.restart_after_power_cut();
     shard.run(assert_visible_offsets(&shard.logs[0], 6..7));
+}
+
+#[test]
+fn a_failed_roll_is_repeated_although_later_batches_go_to_the_journal() {
+    let sim = Sim::new(1);
+    let fault = Fault::fail(errno::EMFILE).of(IoOp::Open).on(segment_file_name(5));
+    let fault = sim.disk().inject(fault.for_ever());
+    let mut shard = trimmed_shard(&sim, 5);
+    shard.append_rounds(2, 0..1, 100);
+    assert_eq!(segment_names(&sim), [segment_file_name(0)]);
+    sim.disk().lift(fault);
+    shard.sleep_ms(3_000);
+    assert_eq!(segment_names(&sim), [segment_file_name(5)]);
+    let shard = shard.restart_after_power_cut();
+    shard.run(assert_visible_offsets(&shard.logs[0], 5..7));
 }
 
 #[test]

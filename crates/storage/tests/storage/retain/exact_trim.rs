@@ -189,6 +189,37 @@ fn segments_whose_deletion_has_failed_are_deleted_once_the_disk_works() {
 }
 
 #[test]
+fn an_active_segment_whose_roll_has_failed_is_deleted_later() {
+    for restarts in [false, true] {
+        let sim = Sim::new(1);
+        let log = sim.run(async {
+            let (log, _) = log_with_batches(&sim, 20, Ack::Durable).await;
+            let fault = Fault::fail(errno::EMFILE).of(IoOp::Open).on(file_name(&log_file(60)));
+            sim.disk().inject(fault.for_ever());
+            assert_eq!(log.delete_before(60).await.unwrap().segments, 1);
+            sim.clock().sleep(Duration::from_secs(5)).await;
+            assert_eq!(segment_offsets(&sim), [54]);
+            log
+        });
+        let log = (!restarts).then_some(log);
+        if restarts {
+            sim.disk().process_kill(1);
+        }
+        sim.disk().lift_all();
+        sim.run(async {
+            let log = match log {
+                Some(log) => log,
+                None => open(sim.platform(), small_segment_config()).await,
+            };
+            sim.clock().sleep(Duration::from_secs(3)).await;
+            assert_eq!(segment_offsets(&sim), [60], "restarts: {restarts}");
+            append_and_flush(&log, &batch(1, &[1]), Ack::Durable).await;
+        });
+        assert_visible_after_power_cut(&sim, 60..61);
+    }
+}
+
+#[test]
 fn a_recovery_that_cannot_write_reports_no_start_that_a_power_cut_can_undo() {
     for is_exact in [false, true] {
         let mut readable_failed_writes = 0;

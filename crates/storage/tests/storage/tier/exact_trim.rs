@@ -91,6 +91,61 @@ fn a_lost_start_comes_back_from_the_bucket_or_its_local_copy() {
 }
 
 #[test]
+fn hidden_objects_that_only_the_bucket_lists_are_deleted_once_it_is_read() {
+    let world = TestWorld::new();
+    world.sim.run(async {
+        let (node, _) = world.start_with_evicted_segments(3).await;
+        close_and_delete_files(&world, node, &[MANIFEST_COPY_FILE]).await;
+        let node = world.start_node().await;
+        world.start_store_outage(Duration::ZERO);
+        assert_eq!(node.log.delete_before(23).await.unwrap().segments, 0);
+        world.sleep_secs(10).await;
+        world.clear_store_faults();
+        world.sleep_secs(60).await;
+        assert_eq!(world.object_count(), 2);
+        assert_visible_offsets(&node.log, 23..30).await;
+    });
+}
+
+/// Publishes three segments and a start of 23. A snapshot keeps the two segments below it until the
+/// log is closed.
+async fn publish_start_and_keep_segments(world: &TestWorld, lost_files: &[&str]) {
+    let (node, _) = world.start_with_evicted_segments(3).await;
+    let _snapshot = node.log.snapshot().await.unwrap();
+    node.log.delete_before(23).await.unwrap();
+    world.sleep_secs(2).await;
+    close_and_delete_files(world, node, lost_files).await;
+    assert_eq!(world.object_count(), 6);
+}
+
+#[test]
+fn the_objects_below_a_start_that_comes_from_the_bucket_are_deleted() {
+    let world = TestWorld::new();
+    world.sim.run(async {
+        publish_start_and_keep_segments(&world, &[MANIFEST_FILE, MANIFEST_COPY_FILE]).await;
+        let node = world.start_node().await;
+        world.sleep_secs(60).await;
+        assert_eq!(world.object_count(), 2);
+        assert_visible_offsets(&node.log, 23..30).await;
+    });
+}
+
+#[test]
+fn hidden_objects_are_deleted_as_soon_as_deletion_is_allowed() {
+    let world = TestWorld::new();
+    world.sim.run(async {
+        publish_start_and_keep_segments(&world, &[]).await;
+        let node = world.start_node().await;
+        node.ownership.restrictions.set_policy_unverified();
+        world.sleep_secs(60).await;
+        assert_eq!(world.object_count(), 6);
+        node.ownership.restrictions.set_verified();
+        world.sleep_secs(60).await;
+        assert_eq!(world.object_count(), 2);
+    });
+}
+
+#[test]
 fn a_trim_of_evicted_messages_is_refused_while_the_start_of_the_log_is_unknown() {
     let world = TestWorld::new();
     world.sim.run(async {
