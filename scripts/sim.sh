@@ -1,23 +1,42 @@
 #!/bin/sh
-# Runs the simulator for MINUTES on all CPUs. Seeds start at SEED, by default derived from the current time.
-# Stops at the first seed that violates the contract, and prints the command that replays it. The replica,
-# journal and tiering scenarios each get a fifth of the time.
+# Runs the simulator on all CPUs, for MINUTES or for COUNT seeds in each of its four modes. Of the minutes, the
+# replica, journal and tiering modes each get a fifth.
+# Seeds start at SEED. The default advances by a million per second, so that no run repeats the seeds of another.
+# Stops at the first seed that violates the contract, and prints the command that replays it.
 # CORELOG_SIM names a simulator that is already built.
 set -eu
-if [ $# -lt 1 ] || [ $# -gt 2 ]; then
-    echo "usage: $0 MINUTES [SEED]" >&2
+usage() {
+    echo "usage: $0 {MINUTES | --count COUNT} [SEED]" >&2
     exit 2
+}
+unit=minutes
+if [ "${1:-}" = --count ]; then
+    unit=count
+    shift
+    case ${1:-} in '' | 0* | *[!0-9]*) usage ;; esac
 fi
-seed=${2:-$(($(date +%s) * 1000))}
-echo "seeds from $seed on, for $1 minutes"
+if [ $# -lt 1 ] || [ $# -gt 2 ]; then usage; fi
+amount=$1
+seed=${2:-$(($(date +%s) * 1000000))}
+
+# run SHARE [MODE]
 run() {
-    if [ -n "${CORELOG_SIM:-}" ]; then
-        "$CORELOG_SIM" --from "$seed" "$@"
+    if [ $unit = count ]; then
+        limit=$amount
+        echo "${2:-default} mode: seeds $seed to $((seed + limit - 1))"
     else
-        (cd "$(dirname "$0")/.." && cargo run --release --locked -q -p corelog-sim -- --from "$seed" "$@")
+        limit=$(awk -v all="$amount" -v share="$1" 'BEGIN { print all * share }')
+        echo "${2:-default} mode: seeds from $seed on, for $limit minutes"
+    fi
+    shift
+    set -- --from "$seed" "--$unit" "$limit" "$@"
+    if [ -n "${CORELOG_SIM:-}" ]; then
+        "$CORELOG_SIM" "$@"
+    else
+        (cd "$(dirname "$0")/.." && cargo run --release --locked -q -p corelog-sim -- "$@")
     fi
 }
-run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.4 }')"
-run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.2 }')" --replica
-run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.2 }')" --journal
-run --minutes "$(awk -v all="$1" 'BEGIN { print all * 0.2 }')" --tier
+run 0.4
+run 0.2 --replica
+run 0.2 --journal
+run 0.2 --tier

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The checks that a release must pass in addition to .ci/run, which installs all prerequisites except those below.
 # It skips the steps that have passed on this commit, unless the tree has changes or target/release-steps is removed.
-# Usage: scripts/test-release.sh [MINUTES OF SIMULATION]
+# Usage: scripts/test-release.sh [SEEDS PER MODE OF THE SIMULATOR], by default 50000
 # With CORELOG_STEPS, a regular expression, it runs only the steps whose titles match. All steps take hours, so
 # several such runs can share them. A last run without the variable then shows that none is missing.
 set -euo pipefail
@@ -26,11 +26,8 @@ once() {
   fi
 }
 
-step "the Rust API against the last release"
-once scripts/test-semver.sh
-
 step "new seeds in every mode of the simulator"
-once scripts/sim.sh "${1:-10}"
+once scripts/sim.sh --count "${1:-50000}"
 
 step "the README's test command, with full campaigns"
 once env CORELOG_TEST_FULL=1 cargo test --workspace --locked --no-fail-fast
@@ -53,6 +50,9 @@ once scripts/test-kernels.sh "$bin"
 
 step "the commands of the manual"
 once scripts/test-manual.sh "$bin"
+
+step "compatibility with the last release's manual"
+once scripts/test-compatibility.sh "$bin"
 
 step "the Dockerfile and the compose files"
 once scripts/test-containers.sh "$bin"

@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 
 [ -n "${CORELOG_BIN:-}" ] || cargo build --locked --target-dir target -p corelog-broker
 export CORELOG_BROKER=${CORELOG_BIN:-$PWD/target/debug}/corelog-broker
-for previous in c3648056 95c94d12 8264dd9 a39515c7 c5db070c; do
+for previous in c3648056 95c94d12 8264dd9 a39515c7 c5db070c 3dbff9ce; do
   old=$(scripts/previous.sh "$previous")
   CORELOG_OLD_BIN=$old CORELOG_OLD_BROKER=$old/corelog-broker cargo test --locked --target-dir target/interop \
     --manifest-path crates/broker/interop/Cargo.toml --test upgrade -- --nocapture
