@@ -78,8 +78,11 @@ fn try_damage_then_await_recovery(
         }
         sleep(random.duration_in_ms_range(200..2000));
     }
-    harness
-        .halt_nodes_and_wait(&[node], random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
+    let halt = match case.is_removed_by_clean_stop() {
+        true => ProcessState::Dead,
+        false => random.pick(&[ProcessState::Dead, ProcessState::Stopping]),
+    };
+    harness.halt_nodes_and_wait(&[node], halt)?;
     // A node whose files are rolled back cannot tell that from a crash, so it would vote although
     // it lacks acknowledged entries. Wait until the other nodes have a leader before damaging it.
     harness.check_send_and_poll()?;

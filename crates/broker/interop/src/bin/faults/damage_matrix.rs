@@ -126,6 +126,11 @@ impl DamageCase {
         self.target.0 == "bucket-log" && self.damage == Flipped
     }
 
+    /// Whether a clean stop removes the file to damage.
+    pub fn is_removed_by_clean_stop(&self) -> bool {
+        matches!(self.target.1, Journal)
+    }
+
     /// Returns the file or directory to damage, if the node has one. `partition` is relative to
     /// `data`.
     pub fn pick_path_to_damage(
