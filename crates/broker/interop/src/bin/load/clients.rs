@@ -151,7 +151,8 @@ impl WorkloadClient {
 pub fn start_broker(program: &str, transport: Transport, args: &Args) -> Broker {
     let shards = args.shards.to_string();
     let cache = args.cache_size.iter().flat_map(|size| ["--engine-cache-bytes", size]);
-    let options: Vec<&str> = ["--shards", &shards].into_iter().chain(cache).collect();
+    let level = args.acknowledgement_level.iter().flat_map(|level| ["--acknowledge", level]);
+    let options: Vec<&str> = ["--shards", &shards].into_iter().chain(cache).chain(level).collect();
     Broker::start_with(program, transport, &options)
 }
 

@@ -1,10 +1,10 @@
-//! Loads for a disk with few IOPS. They measure device writes, the throughput until all data is
-//! synced, and latency during a bulk load.
+//! Loads for a disk with few IOPS. They measure device writes, the throughput and the broker's CPU
+//! time until all data is synced, and latency during a bulk load.
 
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
-use corelog_interop::{Broker, Transport, id, test_data_parent_dir};
+use corelog_interop::{Broker, Transport, cpu_seconds, id, test_data_parent_dir};
 use hdrhistogram::Histogram;
 use iggy::prelude::*;
 use tokio::task::JoinSet;
@@ -15,8 +15,9 @@ use crate::clients::start_broker;
 use crate::workload::{self, PAYLOAD_BYTES};
 
 /// A workload's name is `PRODUCERSxMESSAGES/PARTITIONS`, optionally followed by `@SENDS_PER_SECOND`
-/// or by `+`. A `+` adds two latency probes on other topics: one makes durable sends, and one polls
-/// uncached data. `--shape` accepts any such name.
+/// or by `+`. A `+` adds two latency probes on other topics: one polls uncached data, and one sends to
+/// a persisted topic, which is durable even if `--acknowledge` weakens the bulk load. `--shape`
+/// accepts any such name.
 const DEFAULT_WORKLOADS: [&str; 9] = [
     "8x1/2@5000",
     "8x1/4@5000",
@@ -110,7 +111,7 @@ pub async fn run_disk_workloads(args: &Args) {
         args.workload_names.clone()
     };
     println!(
-        "Rates and writes per MB run until all is synced. Percentiles and writes per second are of a run's second half."
+        "Rates, the broker's CPU time and writes per MB run until all is synced. The rest is of a run's second half."
     );
     for name in (0..args.rounds).flat_map(|_| &names) {
         let load = DiskWorkload::parse(name)
@@ -153,6 +154,7 @@ async fn measure_workload(mut broker: Broker, load: DiskWorkload, time: Duration
     for _ in 0..load.producers {
         clients.push(broker.client().await);
     }
+    let cpu_before = cpu_seconds(broker.pid());
     let (began, first) = (Instant::now(), device_write_count());
     let times = RunSchedule { start: began, midpoint: began + time / 2, end: began + time };
     let producers: JoinSet<_> = (0..)
@@ -163,7 +165,8 @@ async fn measure_workload(mut broker: Broker, load: DiskWorkload, time: Duration
     sleep_until(times.midpoint.into()).await;
     let half = device_write_count();
     sleep_until(times.end.into()).await;
-    let per_second = 2.0 * (device_write_count() - half) / time.as_secs_f64();
+    let second_half_writes = device_write_count() - half;
+    let per_second = 2.0 * second_half_writes / time.as_secs_f64();
     let (mut sends, mut latencies, mut flushes) = (0, Latencies::new(), JoinSet::new());
     for (number, (client, count, own)) in (0..).zip(producers.join_all().await) {
         sends += u64::from(count);
@@ -179,6 +182,8 @@ async fn measure_workload(mut broker: Broker, load: DiskWorkload, time: Duration
         (began.elapsed().as_secs_f64(), sends * u64::from(load.messages_per_batch));
     let megabytes = messages as f64 * PAYLOAD_BYTES as f64 / 1e6;
     let (rate, per_megabyte) = (megabytes / seconds, (device_write_count() - first) / megabytes);
+    let cpu_per_gigabyte = 1e3 * (cpu_seconds(broker.pid()) - cpu_before) / megabytes;
+    let sends_per_write = latencies.second_half.len() as f64 / second_half_writes;
     let stored = broker.client().await.get_topic(&stream, &id("bulk")).await.unwrap().unwrap();
     assert_eq!(stored.messages_count, messages);
     let probe_report = match probes {
@@ -186,7 +191,8 @@ async fn measure_workload(mut broker: Broker, load: DiskWorkload, time: Duration
         None => String::new(),
     };
     format!(
-        "{rate:6.1} MB/s {per_megabyte:5.0} writes/MB {per_second:6.0} writes/s  send {latencies}{probe_report}"
+        "{rate:6.1} MB/s {cpu_per_gigabyte:6.2} CPU s/GB {per_megabyte:5.0} writes/MB \
+         {per_second:6.0} writes/s {sends_per_write:6.1} sends/write  send {latencies}{probe_report}"
     )
 }
 

@@ -36,6 +36,8 @@ Usage: load [OPTIONS], with CORELOG_BROKER as scripts/load.sh sets it
   --shape NAME   only this one; may be repeated
   --shards N     shards of the broker [2]
   --cache SIZE   read cache per shard [the broker's default]
+  --acknowledge LEVEL
+                 appended, written or durable, also for --other [the broker's default]
   --broker-only  without the echo and the server that does nothing
   --tls          each shape also over TLS, with the ratio to plain TCP
   --other FILE   each shape also against this broker program on plain TCP, with the ratio
@@ -52,6 +54,7 @@ struct Args {
     workload_names: Vec<String>,
     shards: usize,
     cache_size: Option<String>,
+    acknowledgement_level: Option<String>,
     skips_baselines: bool,
     also_measures_tls: bool,
     other_broker_program: Option<String>,
@@ -155,6 +158,7 @@ fn parse_args(words: Vec<String>) -> Result<Args, String> {
         workload_names: Vec::new(),
         shards: 2,
         cache_size: None,
+        acknowledgement_level: None,
         skips_baselines: false,
         also_measures_tls: false,
         other_broker_program: None,
@@ -184,6 +188,7 @@ fn parse_args(words: Vec<String>) -> Result<Args, String> {
             "--seconds" => args.measurement_limit.time = Duration::from_secs_f64(number()?),
             "--shards" => args.shards = number()? as usize,
             "--cache" => args.cache_size = Some(value),
+            "--acknowledge" => args.acknowledgement_level = Some(value),
             "--shape" => args.workload_names.push(value),
             "--other" => args.other_broker_program = Some(value),
             "--clients" => args.login_storm_clients = number()? as usize,
