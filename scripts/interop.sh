@@ -37,8 +37,9 @@ trap 'kill "$soak" 2>/dev/null || true' EXIT
 "$target/debug/faults" --pace=4 --only=MissLongerExpiry,ClockJump,DamageVoter,RotEverywhere,sealed-log.lost 5 1
 wait "$soak"
 trap - EXIT
-# Inject each transient fault once. Power cuts and full disks need root.
+# Inject each transient fault once. Power cuts, also those of a single broker, and full disks need root.
 if [ "$(id -u)" = 0 ]; then
+  cargo test --quiet "${manifest[@]}" --test system
   "$target/debug/faults" --nodes=3 --only=transient --power-cuts 15
 else
   "$target/debug/faults" --nodes=3 --only=transient 12

@@ -12,7 +12,7 @@ mod node;
 mod port;
 mod wait;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use corelog_testkit::broker::{Launcher, Process};
@@ -33,13 +33,16 @@ pub const USER: &str = "iggy";
 /// The password of [`USER`].
 pub const PASSWORD: &str = "a-password";
 
+/// The name of the data directory in a [`Broker`]'s directory.
+const DATA_DIR: &str = "data";
+
 /// A broker process with its own directory. Dropping this kills the process and deletes the
 /// directory.
 pub struct Broker {
     process: Process,
     endpoint: Endpoint,
     launcher: Launcher,
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 impl Broker {
@@ -66,10 +69,23 @@ impl Broker {
     /// When it cannot be started.
     pub fn start_with(program: &str, transport: Transport, args: &[&str]) -> Broker {
         // Direct I/O needs a real file system.
-        let directory = tempfile::tempdir_in(test_data_parent_dir()).unwrap();
+        Broker::start_below(&test_data_parent_dir(), program, transport, args)
+    }
+
+    /// Like [`Broker::start_with`], in a new directory below `parent`.
+    ///
+    /// # Panics
+    /// When it cannot be started.
+    pub fn start_below(
+        parent: &Path,
+        program: &str,
+        transport: Transport,
+        args: &[&str],
+    ) -> Broker {
+        let directory = tempfile::tempdir_in(parent).unwrap();
         let mut launcher = Launcher::new(program)
             .arg("--data")
-            .arg(directory.path().join("data"))
+            .arg(directory.path().join(DATA_DIR))
             .args(["--listen", "127.0.0.1:0"])
             .args(args)
             .env("CORELOG_ROOT_PASSWORD", PASSWORD);
@@ -85,7 +101,7 @@ impl Broker {
         }
         let process = launcher.start();
         let endpoint = Endpoint { address: process.listen_address().to_string(), ca };
-        Broker { process, endpoint, launcher, _directory: directory }
+        Broker { process, endpoint, launcher, directory }
     }
 
     /// The address that the broker listens on.
@@ -103,13 +119,36 @@ impl Broker {
         self.process.pid().as_raw_pid().cast_unsigned()
     }
 
+    /// The broker's data directory.
+    pub fn data_dir(&self) -> PathBuf {
+        self.directory.path().join(DATA_DIR)
+    }
+
+    /// The log of the current process so far.
+    pub fn log(&self) -> String {
+        self.process.log()
+    }
+
     /// Kills the broker with SIGKILL and starts a new process on the same directory.
     ///
     /// # Panics
     /// When the new process cannot be started.
     pub fn kill_and_restart(&mut self) {
+        self.kill();
+        self.restart();
+    }
+
+    /// Kills the broker with SIGKILL and waits until it has exited.
+    pub fn kill(&self) {
         self.process.signal(Signal::KILL);
         until("the broker exits", || self.process.has_exited(), |has_exited| *has_exited);
+    }
+
+    /// Starts a new process on the directory of a killed broker.
+    ///
+    /// # Panics
+    /// When it cannot be started.
+    pub fn restart(&mut self) {
         eprint!("{}", self.process.log());
         self.process = self.launcher.start();
         self.endpoint.address = self.process.listen_address().to_string();
@@ -250,7 +289,7 @@ pub fn memory_usage(pid: u32) -> MemoryUsage {
 ///
 /// # Panics
 /// When the directory cannot be created.
-pub fn test_data_parent_dir() -> std::path::PathBuf {
+pub fn test_data_parent_dir() -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/data");
     let path = std::env::var_os("CORELOG_TEST_DIR").map_or(path, Into::into);
     std::fs::create_dir_all(&path).unwrap();
