@@ -2,49 +2,75 @@
 //! tests, because a unit test binary would compile the generic storage code a second time.
 
 use std::rc::Rc;
+use std::time::Duration;
 
-use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Rng, errno};
-use corelog_storage::{Ack, LogConfig, Retention, SEGMENT_BYTES_MIN};
+use corelog_io::{IoOp, Platform, Spawn};
+use corelog_storage::{Ack, Appended, LogConfig, Retention, SEGMENT_BYTES_MIN};
 
-use crate::actors::{consumer_key, delete_segments, record_append_outcome};
+use crate::actors::{
+    consumer_key, delete_segments, read_and_check_whole_log, record_append_outcome,
+};
 use crate::batches::{BatchSizes, ProducerBatch};
 use crate::consumer_offset_and_trim_calls::ConsumerOffsetOutcome;
 use crate::engine::Engine;
 use crate::file_damage;
+use crate::handle::AppendOutcome;
 use crate::idle_checks::check_retention;
 use crate::oracle::{Crash, OffsetValue};
 use crate::params::{AccessPath, FaultParams, Params};
 use crate::world::World;
 
+const LARGE_BATCHES: BatchSizes =
+    BatchSizes { max_messages: 1, max_bytes: 10_000, large_one_in: 1 };
+
 /// Returns a world whose first partition has three sealed segments, and a function that reopens
 /// that partition.
 fn world_with_sealed_segments() -> (Rc<World>, impl Fn(&Rc<World>)) {
     let rng = &mut Rng::new(1);
-    let mut params =
-        Params { pool_bytes: 64 << 20, faults: FaultParams::default(), ..Params::random(rng) };
+    let faults = FaultParams { io_errors: true, ..FaultParams::default() };
+    let mut params = Params { pool_bytes: 64 << 20, faults, ..Params::random(rng) };
     let part = &mut params.partitions[0];
     part.access_path = AccessPath::Direct;
     part.config = LogConfig { segment_bytes: SEGMENT_BYTES_MIN, ..LogConfig::default() };
     part.retention = Retention { expiry: None, sealed_bytes: Some(1) };
     let (setup, world) = (params.random_process_setup(rng), World::new(1, params, 0));
-    let (sim, oracle) = (&world.sim, &world.partitions[0].oracle);
     let open = move |world: &Rc<World>| {
         world
             .sim
             .run(async { Engine::start(world, setup).open_partition(world, 0).await.unwrap() });
     };
     open(&world);
-    while file_damage::segment_offsets_and_lengths(&world, 0).len() < 4 {
-        let sizes = BatchSizes { max_messages: 1, max_bytes: 10_000, large_one_in: 1 };
-        let batch = ProducerBatch::random(oracle.borrow().next_batch_number() as u64, sizes, rng);
-        let (bytes, batch_number) =
-            (batch.bytes.clone(), oracle.borrow_mut().record_append(batch, Ack::Durable));
-        let outcome = sim.run(async { world.handle(0).unwrap().append(bytes, Ack::Durable).await });
-        record_append_outcome(&world, 0, batch_number, outcome);
+    append_until_segment_count(&world, 4, rng);
+    (world, open)
+}
+
+/// Appends a durable batch to the first partition. The oracle does not learn the outcome.
+fn append_batch(
+    world: &World,
+    sizes: BatchSizes,
+    rng: &mut Rng,
+) -> (usize, AppendOutcome<Appended>) {
+    let oracle = &world.partitions[0].oracle;
+    let batch = ProducerBatch::random(oracle.borrow().next_batch_number() as u64, sizes, rng);
+    let bytes = batch.bytes.clone();
+    let batch_number = oracle.borrow_mut().record_append(batch, Ack::Durable);
+    let append = async { world.handle(0).unwrap().append(bytes, Ack::Durable).await };
+    (batch_number, world.sim.run(append))
+}
+
+fn append_until_segment_count(world: &World, count: usize, rng: &mut Rng) {
+    while file_damage::segment_offsets_and_lengths(world, 0).len() < count {
+        let (batch_number, outcome) = append_batch(world, LARGE_BATCHES, rng);
+        record_append_outcome(world, 0, batch_number, outcome);
         assert_eq!(world.take_failure(), None);
     }
-    (world, open)
+}
+
+fn kill_process(world: &World) {
+    world.sim.disk().process_kill(1);
+    world.partitions[0].handle.take();
+    world.partitions[0].oracle.borrow_mut().record_crash(Crash::Kill);
 }
 
 /// Panics if the oracle rejects a crash during the retention pass that ends a run.
@@ -82,4 +108,26 @@ pub fn check_failed_deletion_advances_log_start() {
         oracle.borrow().start_offset() > 1,
         "the first deletion has passed the consumer's offset"
     );
+}
+
+/// Segments are deleted while the whole log is read, and one of them holds a batch that was never
+/// acknowledged or polled. Panics if the oracle takes that batch's offsets for a gap.
+pub fn check_deletion_during_whole_log_read() {
+    let (world, open) = world_with_sealed_segments();
+    let rng = &mut Rng::new(2);
+    append_batch(&world, LARGE_BATCHES, rng);
+    append_until_segment_count(&world, 6, rng);
+    kill_process(&world);
+    open(&world);
+    world.sim.disk().inject(Fault::delay(Duration::from_secs(1)).of(IoOp::Read).on(".log"));
+    world.sim.run(async {
+        let operator = Rc::clone(&world);
+        world.platform().spawn().spawn(async move {
+            operator.sleep_us(10_000).await;
+            delete_segments(&operator, 0, || u32::MAX).await;
+        });
+        read_and_check_whole_log(&world, 0, rng).await;
+    });
+    assert_eq!(world.take_failure(), None);
+    assert_eq!(file_damage::segment_offsets_and_lengths(&world, 0).len(), 1);
 }

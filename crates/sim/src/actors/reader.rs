@@ -1,6 +1,7 @@
 //! The reader actor. It sends polls of every kind and checks each response against the oracle.
 
 use std::future::{Future, poll_fn};
+use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
@@ -41,19 +42,27 @@ pub(super) async fn run_reader(world: Rc<World>, partition: usize, mut rng: Rng)
         let max_bytes = [0, 1_000, 100_000, 8 << 20][rng.index(4)];
         let max_wait = Duration::from_millis([0, 0, 0, 5][rng.index(4)]);
         let query = PollQuery { max_wait, ..PollQuery::new(from, max_messages, max_bytes) };
-        if let Some(after) = poll(&world, partition, &handle, query).await {
-            next = after;
-        }
+        let progress = poll(&world, partition, &handle, query).await;
+        next = progress.and_then(|progress| progress.next_offset).unwrap_or(next);
     }
 }
 
-/// Sends one poll and checks the response. Returns the offset to continue from, if there is one.
+/// What a checked poll has shown to its reader.
+#[derive(Clone, Copy)]
+pub(super) struct PollProgress {
+    /// The offset to continue from, if there is one.
+    next_offset: Option<u64>,
+    /// The log's start after the poll.
+    log_start: u64,
+}
+
+/// Sends one poll and checks the response. Returns `None` if it could not be checked.
 pub(super) async fn poll(
     world: &World,
     partition: usize,
     handle: &PartitionHandle,
     query: PollQuery,
-) -> Option<u64> {
+) -> Option<PollProgress> {
     let part = &world.partitions[partition];
     let known = part.oracle.borrow().observed_bounds();
     let incarnation = part.oracle.borrow().incarnation();
@@ -95,14 +104,10 @@ pub(super) async fn poll(
         long_poll.is_interrupted_by_close(world, partition),
     );
     let PollOutcome::Ok(response) = &outcome else {
-        // The requested offset may have been trimmed meanwhile, in which case the poll began at the
-        // new start.
-        let start = handle.watermarks().await.map_or(marks.start(), |marks| marks.start());
-        let from = match from {
-            From::Offset(offset) => From::Offset(offset.max(start)),
-            other => other,
-        };
-        return check_poll_error(world, partition, from, &outcome);
+        let log_start = handle.watermarks().await.map_or(marks.start(), |marks| marks.start());
+        let log_starts = marks.start()..=log_start.max(marks.start());
+        let next_offset = check_poll_error(world, partition, from, log_starts, &outcome);
+        return Some(PollProgress { next_offset, log_start });
     };
     // If the shard is busy or the partition was closed, the bounds are unknown and the response
     // cannot be checked.
@@ -134,7 +139,7 @@ pub(super) async fn poll(
                 summary,
                 stored_offset.flatten().is_some() && response.messages > 0,
             );
-            Some(response.next_offset)
+            Some(PollProgress { next_offset: Some(response.next_offset), log_start: after.start })
         }
         Err(violation) => {
             world.fail(format!("partition {partition}: {violation}"));
@@ -339,6 +344,7 @@ fn check_poll_error(
     world: &World,
     partition: usize,
     from: From,
+    log_starts: RangeInclusive<u64>,
     outcome: &PollOutcome,
 ) -> Option<u64> {
     world.log_event(&format!("p{partition} poll: {outcome:?}"));
@@ -356,7 +362,7 @@ fn check_poll_error(
             let checked = world.partitions[partition]
                 .oracle
                 .borrow()
-                .check_corruption_report(from, *reported);
+                .check_corruption_report(from, log_starts, *reported);
             if let Err(violation) = checked {
                 world
                     .fail(format!("partition {partition}, {from:?}: {outcome:?}, but {violation}"));
@@ -390,18 +396,29 @@ pub(crate) async fn read_and_check_whole_log(world: &World, partition: usize, rn
         .poll_bounds(world, partition, marks, world.injected_faults.borrow().has_io_errors())
         .required_end;
     let mut next = marks.start();
+    // The offset from which every message was polled or reported as damaged.
+    let mut read_from = next;
     let mut tries = 0;
     while next < end && !world.has_failed() {
         let max_bytes = [1, 10_000, 300_000, 8 << 20][rng.index(4)];
         let max_messages = [u32::MAX, u32::MAX, 7][rng.index(3)];
         let query = PollQuery::new(From::Offset(next), max_messages, max_bytes);
         let corrupt = world.probes().count(Probe::CorruptRead);
-        let after = poll(world, partition, &handle, query).await;
+        let progress = poll(world, partition, &handle, query).await;
+        if let Some(PollProgress { log_start, .. }) = progress
+            && log_start > next
+        {
+            // Retention has overtaken the reader, whose poll may then begin at the new start. The
+            // deleted offsets are no gap, although they may hold batches that the oracle never saw.
+            read_from = log_start.min(end);
+        }
+        let after = progress.and_then(|progress| progress.next_offset);
         if world.probes().count(Probe::CorruptRead) > corrupt {
             // Skip the damage, so that the rest of the log is checked too.
             let resume = after.unwrap_or(end);
+            let skipped = next.max(read_from.min(resume))..resume;
             let checked =
-                world.partitions[partition].oracle.borrow().check_skipped_offsets(next..resume);
+                world.partitions[partition].oracle.borrow().check_skipped_offsets(skipped);
             if let Err(violation) = checked {
                 return world.fail(format!("partition {partition}: {violation}"));
             }
@@ -423,10 +440,8 @@ pub(crate) async fn read_and_check_whole_log(world: &World, partition: usize, rn
         }
     }
     if !world.has_failed() {
-        let whole = world.partitions[partition]
-            .oracle
-            .borrow_mut()
-            .record_whole_log_read(marks.start(), end);
+        let whole =
+            world.partitions[partition].oracle.borrow_mut().record_whole_log_read(read_from, end);
         if let Err(violation) = whole {
             world.fail(format!("partition {partition}: {violation}"));
         }

@@ -5,7 +5,7 @@
 //! lengths of the preceding batches determine which batches a range affects.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use corelog_format::Mark;
 use corelog_storage::From;
@@ -57,8 +57,12 @@ impl KnownDamage {
         self.segment_first_offsets.range(..=offset).copied().chain([offset]).collect()
     }
 
+    /// Of the segments that were deleted, only the damaged ones are known. A poll may report such
+    /// damage just before the deletion.
     fn first_offset_of_segment_containing(&self, offset: u64) -> u64 {
-        self.segment_first_offsets.range(..=offset).next_back().copied().unwrap_or(0)
+        let existing = self.segment_first_offsets.range(..=offset).next_back().copied();
+        let damaged = self.damaged_bytes_by_segment.iter().map(|(segment, _)| *segment);
+        existing.or_else(|| damaged.filter(|segment| *segment <= offset).max()).unwrap_or(0)
     }
 
     /// Returns the damaged byte ranges of a segment.
@@ -233,20 +237,25 @@ impl Oracle {
     }
 
     /// Checks that injected damage explains the corruption that a poll reported.
+    ///
+    /// `log_starts` spans the log's start before and after the poll. A poll below the start begins
+    /// at the start, and a concurrent trim may take effect before or after the poll reads it.
     pub(crate) fn check_corruption_report(
         &self,
         from: From,
+        log_starts: RangeInclusive<u64>,
         reported: CorruptionReport,
     ) -> Result<(), Violation> {
         if !self.damage.has_any() {
             return Err("no disk lied".to_owned());
         }
         let From::Offset(offset) = from else { return Ok(()) };
-        if !self.may_be_hidden_by_damage(offset) {
-            return Err(format!("nothing is wrong at {offset} or before it in its segment"));
-        }
+        let firsts = offset.max(*log_starts.start())..=offset.max(*log_starts.end());
+        let Some(first) = firsts.clone().find(|first| self.may_be_hidden_by_damage(*first)) else {
+            return Err(format!("nothing is wrong at {firsts:?} or before it in its segment"));
+        };
         match reported.resume_offset {
-            Some(resume) if resume <= offset => Err(format!("resumes at {resume}, not behind it")),
+            Some(resume) if resume <= first => Err(format!("resumes at {resume}, not behind it")),
             _ => Ok(()),
         }
     }

@@ -3,7 +3,9 @@
 use corelog_io::sim::Rng;
 use corelog_storage::{Ack, Appended, ConsumerKey, From};
 
-use super::{Crash, OffsetValue, Oracle, PollBounds, PollRequest, PollResponse, Violation};
+use super::{
+    CorruptionReport, Crash, OffsetValue, Oracle, PollBounds, PollRequest, PollResponse, Violation,
+};
 use crate::batches::{BatchSizes, ProducerBatch};
 
 const SINGLE_MESSAGE_BATCH_SIZES: BatchSizes =
@@ -178,6 +180,24 @@ fn only_batches_affected_by_injected_damage_may_be_skipped_or_truncated() {
     oracle.check_recovered_end_offset(0).unwrap_err();
     oracle.record_bit_flip_during_open(mark(0));
     oracle.check_recovered_end_offset(0).unwrap();
+}
+
+#[test]
+fn a_poll_may_report_damage_that_a_concurrent_trim_deletes() {
+    let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+    oracle.record_damage(1, 300..301);
+    // The segments 0 and 1 are deleted by the time that the report is checked.
+    oracle.set_segment_first_offsets([2].into());
+    let check = |offset, log_starts, resume| {
+        let report = CorruptionReport { segment: 1, position: 0, resume_offset: Some(resume) };
+        oracle.check_corruption_report(From::Offset(offset), log_starts, report)
+    };
+    check(1, 0..=2, 2).expect("the poll preceded the trim");
+    check(0, 0..=2, 2).expect("the poll ran between two trims");
+    check(1, 2..=2, 2).expect_err("the damage was deleted before the poll");
+    check(0, 0..=0, 2).expect_err("the poll began at an intact batch");
+    check(2, 0..=2, 3).expect_err("the poll began after the damage");
+    check(1, 0..=2, 1).expect_err("the resume offset does not skip the damage");
 }
 
 fn consumer_key(id: u32) -> ConsumerKey {

@@ -45,3 +45,8 @@ fn the_oracle_accepts_a_log_start_moved_by_a_retention_pass_that_crashed() {
 fn a_segment_deletion_that_fails_to_remove_files_still_advances_the_log_start() {
     corelog_sim::regressions::check_failed_deletion_advances_log_start();
 }
+
+#[test]
+fn the_oracle_accepts_a_deletion_during_a_read_of_the_whole_log() {
+    corelog_sim::regressions::check_deletion_during_whole_log_read();
+}
