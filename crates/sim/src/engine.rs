@@ -227,6 +227,7 @@ impl Engine {
             }
         };
         world.log_event(&format!("p{partition} stands at {marks:?}"));
+        file_damage::report_bad_writes_to_oracles(world);
         check_reported_damage(world, partition, report);
         let part = &world.partitions[partition];
         if part.previous_process_had_read_faults.take() {
@@ -421,11 +422,7 @@ fn prepare_oracle_for_open(world: &World, partition: usize) {
     file_damage::report_disk_state_to_oracles(world);
     let mut oracle = world.partitions[partition].oracle.borrow_mut();
     oracle.set_incarnation(world.partitions[partition].incarnation.get());
-    if oracle.expects_damage() {
-        oracle.update_first_offset_recovery_may_truncate(
-            file_damage::durable_mark(world, partition).unwrap_or_default(),
-        );
-    }
+    oracle.record_recovery_start(file_damage::durable_mark(world, partition).unwrap_or_default());
 }
 
 fn summarize_report(report: &OpenReport) -> String {

@@ -52,6 +52,11 @@ pub(crate) fn report_disk_state_to_oracles(world: &World) {
         let segments: BTreeSet<u64> = logs.into_iter().map(|(first, _)| first).collect();
         world.partitions[partition].oracle.borrow_mut().set_segment_first_offsets(segments);
     }
+    report_bad_writes_to_oracles(world);
+}
+
+/// Reports to the oracles which bytes lost or misdirected writes have damaged since the last call.
+pub(crate) fn report_bad_writes_to_oracles(world: &World) {
     for harm in world.sim.disk().take_harm() {
         world.record_coverage(Probe::WriteLostOrMisdirected);
         let name = harm.path.file_name().and_then(|name| name.to_str());
@@ -63,7 +68,13 @@ pub(crate) fn report_disk_state_to_oracles(world: &World) {
         };
         let bytes = harm.at..harm.at + harm.len as u64;
         world.log_event(&format!("p{partition} a write lied about bytes {bytes:?} of {segment}"));
-        world.partitions[partition].oracle.borrow_mut().record_damage(segment, bytes);
+        let part = &world.partitions[partition];
+        let mut oracle = part.oracle.borrow_mut();
+        if part.is_opening.get() {
+            oracle.record_bad_write_during_open(segment, bytes);
+        } else {
+            oracle.record_damage(segment, bytes);
+        }
     }
 }
 

@@ -131,3 +131,28 @@ pub fn check_deletion_during_whole_log_read() {
     assert_eq!(world.take_failure(), None);
     assert_eq!(file_damage::segment_offsets_and_lengths(&world, 0).len(), 1);
 }
+
+/// The disk misdirects a write of recovery, which then runs out of space and walks the log again.
+/// Panics if the oracle does not count that write as damage above the durable mark.
+pub fn check_misdirected_write_during_recovery() {
+    let (world, open) = world_with_sealed_segments();
+    let oracle = &world.partitions[0].oracle;
+    let rng = &mut Rng::new(2);
+    // Recovery moves the mark into the last segment.
+    kill_process(&world);
+    open(&world);
+    for _ in 0..8 {
+        let sizes = BatchSizes { large_one_in: 1_000_000, ..LARGE_BATCHES };
+        let (batch_number, outcome) = append_batch(&world, sizes, rng);
+        record_append_outcome(&world, 0, batch_number, outcome);
+    }
+    let end = oracle.borrow().known_end_offset();
+    kill_process(&world);
+    world.sim.disk().inject(Fault::misdirect_write(1).on(".log"));
+    // The second change of the file's length ends the rewrite.
+    world.sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::SetLen).on(".log").from_nth(2));
+    world.injected_faults.borrow_mut().record_error(IoOp::SetLen, errno::ENOSPC);
+    open(&world);
+    assert_eq!(world.take_failure(), None);
+    assert!(oracle.borrow().known_end_offset() < end, "the write has damaged a batch");
+}

@@ -30,6 +30,8 @@ pub(super) struct KnownDamage {
     /// The next recovery may truncate the log from this offset, because it treats damage above the
     /// durable mark as a torn tail.
     first_offset_recovery_may_truncate: Option<u64>,
+    /// The durable mark when the latest recovery began.
+    mark_before_recovery: Mark,
     /// The offset ranges whose batches were lost to journal damage.
     offsets_lost_from_journal: Vec<Range<u64>>,
     /// The first offset that was lost to journal damage since the last recovery.
@@ -142,24 +144,46 @@ impl Oracle {
         self.damage.has_any()
     }
 
+    /// Records that a recovery begins with this durable `mark`.
+    pub(crate) fn record_recovery_start(&mut self, mark: Mark) {
+        self.damage.mark_before_recovery = mark;
+        self.update_first_offset_recovery_may_truncate(mark);
+    }
+
     /// Computes the offset from which the coming recovery may truncate the log, given the durable
     /// `mark`.
-    pub(crate) fn update_first_offset_recovery_may_truncate(&mut self, mark: Mark) {
-        let mut truncatable_from = None;
-        for (segment, bytes) in &self.damage.damaged_bytes_by_segment {
-            let above = match segment.cmp(&mark.segment) {
-                std::cmp::Ordering::Less => continue,
-                std::cmp::Ordering::Equal => mark.position,
-                std::cmp::Ordering::Greater => 0,
-            };
-            if bytes.end > above && bytes.end != u64::MAX {
-                let touched =
-                    self.first_offset_affected_by_damage_at(*segment, bytes.start.max(above));
-                truncatable_from =
-                    Some(truncatable_from.map_or(touched, |from: u64| from.min(touched)));
-            }
-        }
-        self.damage.first_offset_recovery_may_truncate = truncatable_from;
+    pub(super) fn update_first_offset_recovery_may_truncate(&mut self, mark: Mark) {
+        let damaged = self.damage.damaged_bytes_by_segment.iter();
+        self.damage.first_offset_recovery_may_truncate = damaged
+            .filter_map(|(segment, bytes)| self.first_offset_damaged_above(mark, *segment, bytes))
+            .min();
+    }
+
+    /// Returns the first offset above `mark` that damage to these bytes of `segment` affects.
+    fn first_offset_damaged_above(
+        &self,
+        mark: Mark,
+        segment: u64,
+        bytes: &Range<u64>,
+    ) -> Option<u64> {
+        let above = match segment.cmp(&mark.segment) {
+            std::cmp::Ordering::Less => return None,
+            std::cmp::Ordering::Equal => mark.position,
+            std::cmp::Ordering::Greater => 0,
+        };
+        (bytes.end > above && bytes.end != u64::MAX)
+            .then(|| self.first_offset_affected_by_damage_at(segment, bytes.start.max(above)))
+    }
+
+    /// Records that the disk lost or misdirected a write of the running recovery, which rewrites
+    /// the batches above the mark. If that recovery walks the log again, as it does when space runs
+    /// out, it finds damage above the mark like any that preceded it.
+    pub(crate) fn record_bad_write_during_open(&mut self, segment: u64, bytes: Range<u64>) {
+        let first =
+            self.first_offset_damaged_above(self.damage.mark_before_recovery, segment, &bytes);
+        let both = [first, self.damage.first_offset_recovery_may_truncate];
+        self.damage.first_offset_recovery_may_truncate = both.into_iter().flatten().min();
+        self.record_damage(segment, bytes);
     }
 
     /// Records that a bit flipped during recovery, when the durable mark was `mark`. Recovery may

@@ -50,3 +50,8 @@ fn a_segment_deletion_that_fails_to_remove_files_still_advances_the_log_start() 
 fn the_oracle_accepts_a_deletion_during_a_read_of_the_whole_log() {
     corelog_sim::regressions::check_deletion_during_whole_log_read();
 }
+
+#[test]
+fn the_oracle_accepts_damage_from_a_misdirected_write_of_recovery() {
+    corelog_sim::regressions::check_misdirected_write_during_recovery();
+}
