@@ -113,6 +113,16 @@ impl Engine {
         prepare_oracle_for_open(world, partition);
         // A newly opened partition has no retention rule until it is sent one again.
         world.partitions[partition].has_retention_rule.set(false);
+        // Only the manifest shows whose directory this is. Without it, recovery must keep the log,
+        // which may hold acknowledged batches of the current incarnation, and an unacknowledged
+        // purge then has no effect. The oracle assumes that every purge takes effect. So if reads
+        // can fail, the purge is completed first, as in an engine that can read the manifest.
+        if world.params.faults.io_errors
+            && let Some(manifest) = file_damage::stored_manifest(world, partition)
+            && manifest.incarnation < incarnation(world, partition)
+        {
+            move_to_trash(world, partition, manifest.incarnation).await?;
+        }
         let mut opened = self.try_open_partition(world, partition).await;
         if let Err(AdminOperationError::OtherIncarnation(found)) = opened
             && found < incarnation(world, partition)

@@ -80,9 +80,14 @@ pub(crate) fn report_bad_writes_to_oracles(world: &World) {
 
 /// Reads the durable mark from the partition's manifest.
 pub(crate) fn durable_mark(world: &World, partition: usize) -> Option<Mark> {
+    stored_manifest(world, partition).map(|manifest| manifest.mark)
+}
+
+/// Reads the partition's manifest, unaffected by injected faults.
+pub(crate) fn stored_manifest(world: &World, partition: usize) -> Option<Manifest> {
     let bytes = world.sim.disk().contents(partition_dir(partition).join(MANIFEST_FILE)).ok()?;
     let (a, b) = bytes.split_at_checked(SLOT_LEN)?;
-    Some(Manifest::pick(a, b).ok()??.0.mark)
+    Some(Manifest::pick(a, b).ok()??.0)
 }
 
 /// Flips a random bit of a random log file.

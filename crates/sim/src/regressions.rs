@@ -156,3 +156,16 @@ pub fn check_misdirected_write_during_recovery() {
     assert_eq!(world.take_failure(), None);
     assert!(oracle.borrow().known_end_offset() < end, "the write has damaged a batch");
 }
+
+/// A crash interrupts a purge before the directory is moved, and reads of its manifest then fail.
+/// Panics if the old log is opened as the new incarnation's.
+pub fn check_interrupted_purge_with_unreadable_manifest() {
+    let (world, open) = world_with_sealed_segments();
+    world.partitions[0].incarnation.update(|incarnation| incarnation + 1);
+    kill_process(&world);
+    world.sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on("manifest").for_ever());
+    world.injected_faults.borrow_mut().record_error(IoOp::Read, errno::EIO);
+    open(&world);
+    world.sim.run(read_and_check_whole_log(&world, 0, &mut Rng::new(2)));
+    assert_eq!(world.take_failure(), None);
+}

@@ -55,3 +55,8 @@ fn the_oracle_accepts_a_deletion_during_a_read_of_the_whole_log() {
 fn the_oracle_accepts_damage_from_a_misdirected_write_of_recovery() {
     corelog_sim::regressions::check_misdirected_write_during_recovery();
 }
+
+#[test]
+fn an_interrupted_purge_is_completed_before_its_manifest_can_fail_to_be_read() {
+    corelog_sim::regressions::check_interrupted_purge_with_unreadable_manifest();
+}
