@@ -106,9 +106,9 @@ pub(in crate::recover) fn plan_tail_recovery(
         RecoveryAction::Keep | RecoveryAction::Truncate => plan.plan_log_end_at_walk_stop(),
         RecoveryAction::Create => unreachable!("a new log is not walked"),
     };
-    if walked.has_non_crash_damage && context.disk_writability == DiskWritability::ReadOnly {
-        // A read-only file system cannot hold a quarantined copy, so report the alteration as
-        // damage.
+    if walked.has_non_crash_damage && !has_space {
+        // Without a quarantined copy, nothing else would show that acknowledged batches may be
+        // missing from the log. The altered bytes stay in place, so they are reported as damage.
         report.add_damage(remaining_damage(walked));
     }
     let end = outcome.bounds.durable_mark;

@@ -2,10 +2,12 @@
 //! explains.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use corelog_format::{BatchBuilder, Message};
+use corelog_io::Clock;
 use corelog_io::sim::Sim;
-use corelog_storage::{Ack, From, LogConfig, PollError};
+use corelog_storage::{Ack, From, LogConfig, OpenDamage, PollError};
 use corelog_testkit::sampled_or_all_cases;
 
 use crate::common::*;
@@ -210,4 +212,31 @@ fn an_outdated_durable_mark_loses_no_intact_batch_of_a_closed_segment() {
             }
         }
     }
+}
+
+#[test]
+fn an_altered_tail_is_reported_as_damage_until_there_is_space_to_quarantine_it() {
+    let killed = KilledPartition::new(false, 600, &[&[9; 900]]);
+    let sim = killed.sim_with_modified_segment(|log| log[1000] ^= 1);
+    sim.disk().set_capacity(sim.disk().used());
+    sim.run(async {
+        let (log, report) = try_open(sim.platform(), killed.config.clone()).await.unwrap();
+        assert!(report.read_only && report.altered.is_none(), "{report:?}");
+        assert!(
+            matches!(report.damage[..], [OpenDamage::Corrupt { segment: 0, position: 600, .. }]),
+            "{report:?}"
+        );
+        assert_eq!(poll(&log, From::Offset(0), 1, 1).await.unwrap().message_count, 1);
+        sim.clock().sleep(Duration::from_secs(5)).await;
+
+        sim.disk().set_capacity(u64::MAX);
+        let (log, report) = log.reopen().await.unwrap();
+        assert!(report.altered.is_some() && report.damage.is_empty(), "{report:?}");
+        assert_eq!(append_and_flush(&log, &batch(3, &[9]), Ack::Durable).await.base_offset, 1);
+        sim.clock().sleep(Duration::from_secs(5)).await;
+        log.close().await.unwrap();
+
+        let (_, report) = try_open(sim.platform(), killed.config.clone()).await.unwrap();
+        assert!(report.damage.is_empty() && report.earlier_damage.is_empty(), "{report:?}");
+    });
 }
