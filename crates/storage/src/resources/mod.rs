@@ -84,8 +84,8 @@ struct SharedInner<P: Platform> {
     devices: Devices,
     schedulers_by_device: RefCell<BTreeMap<u64, Rc<Scheduler<P>>>>,
     metadata_permits_by_device: RefCell<BTreeMap<u64, Rc<MetadataPermits>>>,
-    /// One block reserved for writes that must make progress, because readers may hold all other
-    /// buffers.
+    /// One block reserved for writes that must make progress, because readers or slow appends may
+    /// hold all other buffers.
     reserved_write_block: RefCell<Option<<P::Disk as Disk>::Buf>>,
     /// Incarnation and last timestamp of each partition that had a fault or was closed.
     incarnation_and_last_timestamp_by_dir: RefCell<HashMap<PathBuf, (u64, u64)>>,
@@ -234,8 +234,12 @@ impl<P: Platform> Shared<P> {
 
     /// Allocates a buffer of `len` bytes, evicting cached chunks if the pool is empty. Returns
     /// `None` if all memory is in use. In that case, try again after a write has completed.
+    ///
+    /// The reserved block is replaced first. A caller that waits for memory would otherwise take it
+    /// as soon as it is freed, and leave none for the next write of a manifest or of offsets.
     pub(crate) fn alloc(&self, len: usize) -> Option<<P::Disk as Disk>::Buf> {
         loop {
+            self.refill_reserved_write_block();
             if let Some(buf) = self.inner.platform.disk().alloc(len) {
                 return Some(buf);
             }
@@ -260,7 +264,6 @@ impl<P: Platform> Shared<P> {
     ) -> Result<<P::Disk as Disk>::Buf, IoError> {
         for _ in 0..ALLOC_ATTEMPTS {
             if let Some(buf) = self.alloc(len) {
-                self.refill_reserved_write_block();
                 return Ok(buf);
             }
             let spare = self.inner.reserved_write_block.borrow_mut().take_if(|_| len <= BLOCK);

@@ -215,3 +215,26 @@ fn a_close_succeeds_while_readers_hold_all_buffers() {
         assert_eq!((report.row, report.rewritten_bytes), ("whole", 0), "the mark is at the end");
     });
 }
+
+/// The block that is reserved for metadata writes returns to the reserve after each use, although
+/// an append that waits for buffers would take it.
+#[test]
+fn offsets_become_durable_while_a_slow_append_holds_all_buffers() {
+    let sim = Sim::new(7);
+    sim.run(async {
+        sim.disk().buffers().set_limit(64 << 10);
+        let limits = SharedLimits { write_bytes: 4 << 10, ..no_cache_limits() };
+        let (log, _) =
+            open_with_limits(sim.platform(), LogConfig::default(), limits).await.unwrap();
+        append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
+        let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
+        let _reply = append(&log, &batch(2, &[500_000]), Ack::Written);
+        for id in 0..5 {
+            sim.clock().sleep(Duration::from_millis(100)).await;
+            assert!(sim.disk().buffers().alloc(4096).is_none(), "the append holds all buffers");
+            log.store_offset(consumer(id), 0, Ack::Durable).await.unwrap();
+        }
+        sim.disk().lift(stall);
+        log.close().await.unwrap();
+    });
+}
