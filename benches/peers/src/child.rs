@@ -39,7 +39,10 @@ pub(crate) fn measure_log_once(args: &ChildArgs) -> Result<(), BoxError> {
     let until_durable = has_sync.then(|| elapsed + synced.elapsed());
     let device = before.usage_until(UsageSnapshot::now(&args.dir)).device_bytes_written;
     let peak = peak_resident_bytes();
-    let journal_laps = log.journal_wraparounds()?;
+    let journal_laps = match workload.journal_bytes {
+        Some(_) => log.journal_wraparounds()?,
+        None => None,
+    };
     log.close()?;
     let on_disk = allocated_bytes(&args.dir);
     let compared = match args.append_only {

@@ -177,7 +177,6 @@ impl Config {
         let explicit =
             self.explicitly_set_options.iter().filter_map(|key| key.strip_prefix("engine_"));
         let builder = Engine::builder(&self.data)
-            .runtime(self.runtime.unwrap_or_else(Runtime::best_available))
             .resources(explicit.fold(resources, Resources::keeping))
             .limits(self.engine.clone())
             .grow_cache(self.grow_cache)
@@ -191,6 +190,7 @@ impl Config {
             .on_gap(if self.skip_damage { OnGap::Skip } else { OnGap::SkipRepaired })
             .retention_ignores_consumers(self.retention_ignores_consumers);
         let builder = self.shards.into_iter().fold(builder, EngineBuilder::shards);
+        let builder = self.runtime.into_iter().fold(builder, EngineBuilder::runtime);
         let builder = self.journal.into_iter().fold(builder, EngineBuilder::journal);
         let builder = self.journal_bytes.into_iter().fold(builder, EngineBuilder::journal_bytes);
         self.cpus.clone().into_iter().fold(builder, EngineBuilder::cpus)

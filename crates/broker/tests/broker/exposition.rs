@@ -39,8 +39,8 @@ fn requests_are_counted_in_valid_exposition_format() {
     assert_eq!(broker.connect().log_in("wrong").eviction_reason(), 9);
     let expected = [
         ("corelog_append_messages_total", 20.0),
-        (r#"corelog_append_seconds_count{ack="appended"}"#, 10.0),
-        (r#"corelog_append_seconds_bucket{ack="appended",le="+Inf"}"#, 10.0),
+        (r#"corelog_append_seconds_count{ack="durable"}"#, 10.0),
+        (r#"corelog_append_seconds_bucket{ack="durable",le="+Inf"}"#, 10.0),
         (r#"corelog_broker_requests_total{command="SendMessages"}"#, 10.0),
         (r#"corelog_broker_requests_total{command="PollMessages"}"#, 2.0),
         (r#"corelog_broker_requests_total{command="unknown"}"#, 1.0),

@@ -48,6 +48,15 @@ impl RunningBroker {
         running
     }
 
+    /// Like `start_with_journaled_messages`, but the messages are in their segments.
+    fn start_with_drained_journal(data: &Path, messages_per_partition: u64) -> RunningBroker {
+        RunningBroker::start_with_journaled_messages(data, messages_per_partition)
+            .stop_and_get_log();
+        let running = RunningBroker::start(data, JOURNAL_FLAGS);
+        running.http.await_metric_value("corelog_journal_active", 1.0);
+        running
+    }
+
     fn send_to_each_partition(&mut self, offsets: std::ops::Range<u64>) {
         for offset in offsets {
             for partition in 0..PARTITIONS_WITH_MESSAGES {
@@ -209,7 +218,7 @@ fn with_lazy_opening_a_missing_partition_directory_fails_readiness_before_any_re
 #[test]
 fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
     let (_dir, data) = temp_data_dir();
-    RunningBroker::start_with_journaled_messages(&data, 3).stop_and_get_log();
+    drop(RunningBroker::start_with_drained_journal(&data, 3));
     fs::remove_file(data.join("journal/0.journal")).unwrap();
     let mut running = RunningBroker::start(&data, JOURNAL_FLAGS);
     let names_the_remedy =
@@ -252,7 +261,7 @@ fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
 #[test]
 fn accepting_the_loss_of_a_missing_journal_does_not_cover_a_damaged_one_found_later() {
     let (_dir, data) = temp_data_dir();
-    RunningBroker::start_with_journaled_messages(&data, 3).stop_and_get_log();
+    drop(RunningBroker::start_with_drained_journal(&data, 3));
     let (file, losses) = (
         data.join("journal/0.journal"),
         launcher_without_args().flags("--losses --data").arg(&data),
@@ -344,15 +353,16 @@ fn a_rebuilt_catalog_keeps_journaled_messages_and_warns_of_unused_partitions() {
 }
 
 #[test]
-fn auto_mode_starts_a_journal_under_load_and_is_the_default_for_new_data_directories() {
-    for (first, second) in [("", ""), ("--journal=false", "--journal=auto")] {
+fn auto_mode_starts_a_journal_under_load_and_is_the_default_for_every_data_directory() {
+    for (first, second) in
+        [("", ""), ("--journal=false", ""), ("--journal=false", "--journal=auto")]
+    {
         let (_dir, data) = temp_data_dir();
         let mut running = RunningBroker::start(&data, first);
         create_test_topic(&mut running.client, PARTITIONS_WITH_MESSAGES + 1, &options_block(&[]));
         running.send_to_each_partition(0..1);
         running.stop_and_get_log();
         RunningBroker::start(&data, "").stop_and_get_log();
-        assert_eq!(data.join("journal-auto").exists(), first.is_empty());
         assert!(
             partition_dir(&data, PARTITIONS_WITH_MESSAGES).exists()
                 && !data.join("journal").exists()

@@ -1,5 +1,6 @@
 //! Tests of the broker over real sockets and on real files.
 
+mod acknowledgements;
 mod backup;
 mod cluster;
 mod configuration;
@@ -33,7 +34,6 @@ mod stopping;
 mod subcommands;
 #[path = "../support/mod.rs"]
 mod support;
-mod sync_interval;
 mod tier;
 mod tls;
 mod tokens;

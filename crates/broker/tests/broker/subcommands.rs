@@ -40,7 +40,7 @@ fn every_legacy_flag_means_the_same_as_its_subcommand() {
         ("--cluster remove 7", "cluster remove 7"),
         ("--cluster replace 7 n:1", "cluster replace 7 n:1"),
         ("--restore", "tier restore"),
-        ("--restore --read-only --journal", "--journal tier restore --read-only"),
+        ("--restore --read-only", "tier restore --read-only"),
         ("--take-over", "tier take-over"),
         ("--keep-local --take-over", "tier take-over --keep-local"),
         ("--hand-over --shards 3", "--shards 2 tier hand-over --shards 3"),

@@ -3,12 +3,15 @@
 use crate::launch::{broker_launcher, temp_dir};
 
 #[test]
-fn the_error_for_missing_o_direct_names_the_direct_io_flag() {
+fn missing_o_direct_is_an_error_that_names_the_flag_only_if_it_is_required() {
     let dir = temp_dir();
     let launcher = broker_launcher("ram/data")
         .working_dir(&dir)
-        .with_shell_setup("mkdir ram && mount -t ramfs none ram");
-    let text = launcher.with_wrapper_command(&["unshare", "-m"]).run_to_exit().log;
+        .with_shell_setup("mkdir -p ram && mount -t ramfs none ram");
+    let launcher = launcher.with_wrapper_command(&["unshare", "-m"]);
+    let log = launcher.start().terminate();
+    assert!(log.contains("direct_io=false"), "{log}");
+    let text = launcher.flags("--direct-io required").run_to_exit().log;
     assert!(text.contains("pass --direct-io preferred") && !text.contains("DirectIo::"), "{text}");
 }
 

@@ -144,7 +144,7 @@ fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
     let dir = temp_dir();
     let (disk, _mounted) = small_disk::mount_ext4(dir.path(), DISK_BYTES >> 20);
     let broker = TestBroker::start_in(&disk, |config| {
-        (config.journal, config.journal_bytes) = (true, Some(1 << 20));
+        (config.journal, config.journal_bytes) = (Some(true), Some(1 << 20));
     });
     let mut client = broker.log_in();
     create_test_topic(&mut client, 1, &[]);
@@ -174,7 +174,8 @@ fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
         let broker = TestBroker::start_with(move |config| {
             config.data.clone_from(&source);
             config.metrics = Some(([127, 0, 0, 1], 0).into());
-            (config.journal, config.journal_bytes) = (journal, journal.then_some(4 << 20));
+            (config.journal, config.journal_bytes) =
+                (journal.then_some(true), journal.then_some(4 << 20));
         });
         let mut client = broker.log_in();
         create_test_topic(

@@ -279,17 +279,24 @@ impl ReferenceDir {
             (Some(Ok(_)), Some((batches, laps))) => ReferenceDir::read(
                 dir,
                 journal,
+                ending,
                 JournalStats { journaled_batches: batches, wraparounds: laps, replayed_batches: 0 },
             ),
             _ => Err(io::Error::other(format!("the writing child ended early: {status}"))),
         }
     }
 
-    fn read(dir: PathBuf, journal: bool, journal_stats: JournalStats) -> io::Result<ReferenceDir> {
+    fn read(
+        dir: PathBuf,
+        journal: bool,
+        ending: WriterExit,
+        journal_stats: JournalStats,
+    ) -> io::Result<ReferenceDir> {
         let partitions =
             partition_ids().into_iter().map(|id| ReferencePartition::read(&dir, id, journal));
         let mut partitions = partitions.collect::<io::Result<Vec<_>>>()?;
-        let shards = if journal { JOURNAL_SETUP.shards } else { 0 };
+        // A clean close removes the journals.
+        let shards = if journal && ending == WriterExit::Killed { JOURNAL_SETUP.shards } else { 0 };
         let read = |shard| UndamagedJournal::read(&dir, (shard, shards), &mut partitions);
         let journals = (0..shards).map(read).collect::<io::Result<_>>()?;
         for ReferencePartition { id, batches, segment_offsets_and_lens: logs, .. } in &partitions {

@@ -128,9 +128,8 @@ fn journal_damage_is_always_reported_and_never_served_on_the_ring_runtime() {
 }
 
 #[test]
-fn journal_damage_after_a_clean_shutdown_loses_no_batch() {
+fn a_clean_shutdown_leaves_every_journaled_batch_in_its_segment() {
     let stdout = run_with_journals("clean", "glommio", "4");
-    assert_eq!(parse_summary_count(&stdout, " journals damaged"), 3, "{stdout}");
     assert_eq!(parse_summary_count(&stdout, " batches replayed"), 0, "{stdout}");
     assert_eq!(parse_summary_count(&stdout, " with corrupt batches"), 0, "{stdout}");
 }

@@ -205,7 +205,8 @@ pub(crate) fn run_paused_midway(words: &str, dir: &Path, meanwhile: impl FnOnce(
         .stderr(writer)
         .spawn()
         .unwrap();
-    until("a notice", || rustix::io::ioctl_fionread(&reader).unwrap(), |len| *len > 2048);
+    // With less room than for two notices, the command cannot get ahead of `meanwhile`.
+    until("a full pipe", || rustix::io::ioctl_fionread(&reader).unwrap(), |len| *len > 4096 - 128);
     meanwhile();
     let mut err = String::new();
     reader.read_to_string(&mut err).unwrap();

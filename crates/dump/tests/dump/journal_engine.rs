@@ -84,8 +84,7 @@ fn a_backlog_left_by_a_crash_is_reported_until_the_engine_is_reopened_and_closed
     dump(with_path(&["repair"], &crashed.path().join(PARTITION_DIR))).expect_exit(3);
 
     open_journaled_engine(&crashed).close_blocking().unwrap();
-    let report = journal_report(crashed.path(), 0);
-    assert_eq!((&report["state"], &report["record_count"]), (&json!("closed"), &json!(0)));
+    assert!(!crashed.path().join("journal/0.journal").exists());
     assert_eq!(shown_offsets(&crashed), [0, 1, 2, 3, 4]);
     dump(with_path(&["repair"], crashed.path())).expect_exit(0);
 }
@@ -106,8 +105,10 @@ fn a_catalog_that_is_older_than_the_journal_is_a_fault() {
 
 #[test]
 fn a_missing_journal_that_the_catalog_lists_is_reported() {
+    let running = ScratchDir::new();
     let scratch = ScratchDir::new();
-    open_with_topic(&scratch).close_blocking().unwrap();
+    let _engine = open_with_topic(&running);
+    corelog_testkit::copy_consistent_snapshot(running.path(), scratch.path());
     dump(with_path(&["verify"], scratch.path())).expect_exit(0);
     let assert_reported_missing = || {
         assert_eq!(journal_report(scratch.path(), 1)["state"], "lost");

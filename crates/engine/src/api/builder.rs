@@ -51,7 +51,7 @@ const SHARDS_MAX: usize = 1024;
 #[must_use = "`open` opens the engine"]
 pub struct EngineBuilder {
     path: PathBuf,
-    runtime: Runtime,
+    runtime: Option<Runtime>,
     shards: Option<usize>,
     cpus: Option<Vec<usize>>,
     pinning: Pinning,
@@ -117,7 +117,7 @@ impl EngineBuilder {
     pub(crate) fn new(path: &Path) -> EngineBuilder {
         EngineBuilder {
             path: path.to_owned(),
-            runtime: Runtime::best_available(),
+            runtime: None,
             shards: None,
             cpus: None,
             pinning: Pinning::default(),
@@ -149,7 +149,7 @@ impl EngineBuilder {
     /// Selects the runtime of the shards. It may change between runs. Default:
     /// [`Runtime::best_available`]. Shard code that uses glommio needs [`Runtime::Glommio`].
     pub fn runtime(mut self, runtime: Runtime) -> Self {
-        self.runtime = runtime;
+        self.runtime = Some(runtime);
         self
     }
 
@@ -410,6 +410,7 @@ impl EngineBuilder {
         let main =
             shard_main::main(endpoints, Arc::clone(&job_queues), &self.limits, settings, &panics);
         let options = self.runtime_options(&dir, floor_us, &shards, &job_queues, &panics, &events);
+        let chosen_runtime = options.runtime;
         let threads_max = resources.threads_for_shards();
         if let Some(io_threads) = options.reduced_io_threads_per_shard(threads_max) {
             events.log_threads_limited(resources.threads, io_threads);
@@ -476,7 +477,7 @@ impl EngineBuilder {
             unlisted,
             limits: self.limits.clone(),
             without_direct_io: !facts.direct,
-            runtime: self.runtime,
+            runtime: chosen_runtime,
             shards: facts.shards.iter().map(|shard| (shard.placement.cpu(), shard.pages)).collect(),
             ..summarize_partition_opens(opened, deferred)
         };
@@ -506,7 +507,7 @@ impl EngineBuilder {
             is_state_machine: self.partition_open_settings.is_replicated_state_machine,
             scrub_status: None.into(),
             direct_io: facts.direct,
-            runtime: self.runtime,
+            runtime: chosen_runtime,
             events,
         };
         opened.log_engine_opened(&control.events, count, began.elapsed());
@@ -585,7 +586,7 @@ impl EngineBuilder {
         let (job_queues, io_events, clock_events) =
             (Arc::clone(job_queues), events.clone(), events.clone());
         RuntimeOptions {
-            runtime: self.runtime,
+            runtime: self.runtime.unwrap_or_else(Runtime::best_available),
             data_dir: dir.root().to_owned(),
             shards: shards.count(),
             cpus: self.cpus.clone(),

@@ -95,10 +95,13 @@ pub fn rebuild_catalog(
     let (catalog, draft) = (dir.catalog_path(), dir.root().join(names::CATALOG_REBUILD_FILE));
     let journals = super::journals::journal_numbers_on_disk(&dir).map_err(OpenError::Directory)?;
     let journals = journals.last().map(|last| last.saturating_add(1).min(u16::MAX.into()));
+    // An engine with allocated journals creates a partition's directory on first use, and keeps the
+    // journals' directory after a close.
+    let missing_dirs = if dir.journal_dir().is_dir() { MissingDirs::Any } else { MissingDirs::Few };
     let adopted = open_catalog_working_copy(&dir, &draft).and_then(|(handle, source)| {
         let streams = handle.model().stream_infos();
         let topics = handle.run_startup_job_and_wait(move |writer| {
-            add_directories_to_catalog(writer, &found, &groups, &options, journals)
+            add_directories_to_catalog(writer, &found, &groups, &options, journals, missing_dirs)
         })?;
         let rebuilt = build_report(&handle.model(), &dir, streams, topics);
         Ok((
@@ -251,6 +254,7 @@ fn add_directories_to_catalog(
     groups: &BTreeSet<GroupId>,
     options: &TopicOptions,
     journals: Option<u32>,
+    missing_dirs: MissingDirs,
 ) -> Result<Vec<AdoptedTopic>, CatalogError> {
     let apply = |plan: ChangePlan| match writer.commit_change(|_| Ok(((), plan))) {
         Ok(_) => Ok(()),
@@ -258,7 +262,6 @@ fn add_directories_to_catalog(
         Err(other) => Err(CatalogError::Store(other.into())),
     };
     writer.reserve_ids_of_unlisted_dirs(found);
-    let missing_dirs = if journals.is_some() { MissingDirs::Any } else { MissingDirs::Few };
     let Adoption { changed_topics: mut topics, plan } =
         writer.model().plan_adopting_unlisted_dirs(found, options, missing_dirs)?;
     apply(plan.with_journal_file_count(journals))?;

@@ -162,7 +162,9 @@ fn commit_change_and_read_catalog(data: &Path, change: CatalogChange) -> Vec<u8>
     let catalog = fs::read(data.join("catalog.redb")).expect("it is there");
     drop(engine);
     fs::remove_file(data.join("trash")).expect("it is there");
-    drop(builder(data, 1).open().expect("the start completes the change"));
+    drop(
+        builder(data, 1).strict_directories(false).open().expect("the start completes the change"),
+    );
     catalog
 }
 
@@ -203,7 +205,7 @@ fn startup_completes_a_catalog_change_after_a_crash_at_any_step() {
             fs::write(data.join("catalog.redb"), &catalog).expect("it is there");
             steps[..taken].iter().for_each(|step| apply_dir_operation(step, &data, &after));
             for restart in 0..2 {
-                let engine = builder(&data, 1 + restart).open();
+                let engine = builder(&data, 1 + restart).strict_directories(false).open();
                 let engine = engine.unwrap_or_else(|error| panic!("{what}: {error}"));
                 let client = engine.client();
                 assert_eq!(batches_by_partition(&client), wanted, "{what}");

@@ -299,7 +299,7 @@ fn offsets_of_unknown_groups_are_deleted_at_startup() {
         client.store_offset(PARTITION, key, 0, Ack::Durable).wait().expect("it is there");
     }
     engine.close_blocking().expect("nothing is wrong");
-    let engine = builder(&dir, 1).open().expect("what was closed opens");
+    let engine = builder(&dir, 1).strict_directories(false).open().expect("what was closed opens");
     let client = engine.client();
     let stored = [group_key(id), group_key(99), consumer_key(99)]
         .map(|key| client.offset(PARTITION, key).wait().expect("it is known"));

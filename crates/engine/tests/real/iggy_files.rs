@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use corelog::{Ack, Poll, TopicConfig};
+use corelog::{Ack, Poll};
 
 use crate::support::{
-    PARTITION, file_names, fresh_dir, open_with_topic, partition_dir, poll_to_end,
+    PARTITION, file_names, fresh_dir, open_and_adopt_segments, partition_dir, poll_to_end,
     reopen_and_assert_clean_shutdown, tagged_batch,
 };
 
@@ -25,7 +25,7 @@ fn a_segment_written_by_iggy_is_served_unchanged_and_accepts_appends() {
     }
     let written = fs::read(source.join(LOG_FILE)).expect("the vector is there");
 
-    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_and_adopt_segments(&dir);
     let marks = client.watermarks_blocking(PARTITION).expect("it is open");
     assert_eq!((marks.start(), marks.durable(), marks.appended()), (0, 1_548, 1_548));
     assert_eq!(

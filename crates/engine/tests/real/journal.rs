@@ -74,12 +74,44 @@ fn toggling_the_journal_after_a_clean_close_loses_nothing() {
             if is_on { 8 } else { 0 }
         );
         ledger.assert_stored(&client);
+        assert_eq!(dir.join("journal/1.journal").exists(), is_on);
         engine.close_blocking().unwrap();
         match is_on {
-            true => assert_eq!((catalog_format_version(&dir), journal_files(&dir).len()), (4, 2)),
+            true => assert_eq!((catalog_format_version(&dir), journal_files(&dir).len()), (3, 0)),
             false => assert_readable_without_journal(&dir, &ledger),
         }
     }
+}
+
+/// Appends durably until the default journal takes a batch.
+fn append_until_journaled(client: &Client, ledger: &mut AckedBatches) {
+    let append = || {
+        ledger.append_and_record(client, &first_partitions(1), 1, 100);
+        sum_journal_statistic(client, |stats| stats.batches)
+    };
+    until("a journaled batch", append, |batches| *batches > 0);
+}
+
+#[test]
+fn by_default_a_small_journal_exists_only_from_a_steady_load_until_a_clean_close() {
+    let dir = fresh_dir("journal_default").join("data");
+    let mut ledger = AckedBatches::default();
+    let (engine, client) = open_with_partitions(builder(&dir, 1), 1);
+    ledger.append_and_record(&client, &first_partitions(1), 10, 100);
+    assert!(!dir.join("journal").exists());
+    append_until_journaled(&client, &mut ledger);
+    assert!(sum_journal_statistic(&client, |stats| stats.capacity_bytes) < 4 << 20);
+    engine.close_blocking().unwrap();
+    assert_readable_without_journal(&dir, &ledger);
+
+    // The next run's journal is recorded before it is used, so its loss is noticed again.
+    let (_engine, client) = open_engine(builder(&dir, 1));
+    append_until_journaled(&client, &mut ledger);
+    let crashed = copy_as_crash_image(&client, &dir, "crashed");
+    fs::remove_dir_all(crashed.join("journal")).unwrap();
+    let (engine, _) = open_engine(builder(&crashed, 1));
+    let [(_, Ok(report))] = &engine.opened().not_clean[..] else { panic!("{:?}", engine.opened()) };
+    assert!(report.read_only, "{report:?}");
 }
 
 #[test]

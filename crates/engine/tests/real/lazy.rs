@@ -260,7 +260,7 @@ fn open_lazily_recovers_each_partition_before_its_first_request() {
         assert_eq!(message_counts(&client, Scope::All), [2, 2, 2, 2, 2, 2, 2, 3]);
         ledger.assert_stored(&client);
         engine.close_blocking().unwrap();
-        assert_eq!(catalog_format_version(&dir), if is_on { 4 } else { 3 });
+        assert_eq!(catalog_format_version(&dir), 3);
     }
 }
 

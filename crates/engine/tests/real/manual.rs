@@ -24,8 +24,7 @@ mod readme_example {
 mod job_queue_example {
     fn main() -> corelog::Result<()> {
         let engine = corelog::Engine::open("log")?;
-        let config = corelog::TopicConfig { enforce_fsync: true, ..Default::default() };
-        let jobs = engine.topic_with("shop", "jobs", config).wait()?;
+        let jobs = engine.topic("shop", "jobs")?;
         jobs.append_all(["pack", "ship"]).wait()?;
         let worker = jobs.consumer("worker").wait()?;
         for job in worker.read() {

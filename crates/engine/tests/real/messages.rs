@@ -11,8 +11,8 @@ use corelog::{
 };
 
 use crate::support::{
-    PARTITION, fresh_dir, open_with_topic, partition_dir, reopen_and_assert_clean_shutdown,
-    tagged_batch,
+    PARTITION, fresh_dir, open_and_adopt_segments, open_with_topic, partition_dir,
+    reopen_and_assert_clean_shutdown, tagged_batch,
 };
 
 /// Builds a batch in which message `n` has id `100 + n`, origin timestamp `5000 - n`, payload
@@ -119,7 +119,7 @@ fn messages_in_an_iggy_segment_get_consecutive_offsets_despite_wrong_offset_delt
     fs::create_dir_all(&partition).unwrap();
     let segment = with_wrong_offset_deltas(numbered_batch(0..4, 10));
     fs::write(partition.join("00000000000000000000.log"), segment).unwrap();
-    let (_engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
+    let (_engine, client) = open_and_adopt_segments(&dir);
     let adopted = client.poll_blocking(PARTITION, Poll::first()).unwrap();
     let again = adopted.batches().next().unwrap().unwrap().to_appendable().unwrap();
     client.append_blocking(PARTITION, again, Ack::Appended).unwrap();

@@ -331,7 +331,8 @@ fn an_emptied_directory_is_not_served_until_the_loss_is_accepted() {
     assert!(topic_summaries(&dir) == ["s/t=0"] && !marker.exists());
     empty().unwrap();
     assert_eq!(open_with_strict_directories(&dir).opened().partitions, 0);
-    assert_eq!(builder(&dir, 1).open().unwrap().opened().partitions, 1);
+    assert_eq!(builder(&dir, 1).open().unwrap().opened().partitions, 0);
+    assert_eq!(builder(&dir, 1).strict_directories(false).open().unwrap().opened().partitions, 1);
 }
 
 #[test]

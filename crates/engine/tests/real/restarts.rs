@@ -14,9 +14,9 @@ use corelog_testkit::wait::{WAIT_TIMEOUT, poll_with_timeout};
 
 use crate::callers::block_on;
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, file_names, fresh_dir, open_with_topic,
-    partition_dir, poll_to_end, reopen_and_assert_clean_shutdown, small_segments_config,
-    tagged_batch,
+    PARTITION, SentBatch, assert_same_batches, builder, file_names, fresh_dir,
+    open_and_adopt_segments, open_with_topic, partition_dir, poll_to_end,
+    reopen_and_assert_clean_shutdown, small_segments_config, tagged_batch,
 };
 
 const HOUR_US: u64 = 3_600_000_000;
@@ -214,7 +214,10 @@ fn a_directory_of_an_earlier_incarnation_is_moved_to_the_trash_intact() {
     }
     fs::remove_dir_all(&streams).expect("it is closed");
     fs::rename(&earlier, &streams).expect("it is closed");
-    let engine = builder(&dir, 1).open().expect("one partition never stops the engine");
+    let engine = builder(&dir, 1)
+        .strict_directories(false)
+        .open()
+        .expect("one partition never stops the engine");
     let [(PARTITION, Ok(report))] = &engine.opened().not_clean[..] else {
         panic!("{:?}", engine.opened());
     };
@@ -331,7 +334,7 @@ fn timestamps_keep_increasing_after_stored_timestamps_in_the_future() {
     for file in ["catalog.redb", "streams/0/topics/0/partitions/0/manifest"] {
         fs::remove_file(dir.join(file)).expect("it is there");
     }
-    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_and_adopt_segments(&dir);
     let adopted = append_tagged_batch(&client, 3);
     assert!(
         adopted.acknowledgement.base_timestamp > later.acknowledgement.base_timestamp,

@@ -91,7 +91,17 @@ pub(crate) fn builder(dir: &Path, shards: usize) -> EngineBuilder {
 
 /// Opens an engine on a fresh directory, and creates topic 0 of stream 0.
 pub(crate) fn open_with_topic(dir: &Path, shards: usize, config: TopicConfig) -> (Engine, Client) {
-    let engine = builder(dir, shards).open().expect("a fresh directory opens");
+    open_and_create_topic(builder(dir, shards), config)
+}
+
+/// Opens an engine on a directory without a catalog, and creates a topic that adopts the segments
+/// in the directory of `PARTITION`.
+pub(crate) fn open_and_adopt_segments(dir: &Path) -> (Engine, Client) {
+    open_and_create_topic(builder(dir, 1).strict_directories(false), TopicConfig::default())
+}
+
+fn open_and_create_topic(builder: EngineBuilder, config: TopicConfig) -> (Engine, Client) {
+    let engine = builder.open().expect("a fresh directory opens");
     let client = engine.client();
     create_topic(&client, config);
     (engine, client)

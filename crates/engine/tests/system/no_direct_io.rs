@@ -37,14 +37,19 @@ fn sectors_above_the_block_size_are_named_and_work_through_the_page_cache() {
         small_disk::mount_with_sector_size(&fresh_dir("large_sectors"), "xfs", &sizes, 800, 16_384);
     let data = point.join("data");
     let assert_refused = || {
-        let text = builder(&data, 1).open().map(drop).unwrap_err().to_string();
+        let text = builder(&data, 1)
+            .direct_io(DirectIo::Required)
+            .open()
+            .map(drop)
+            .unwrap_err()
+            .to_string();
         for part in ["16384 bytes", "sectors of at most 4096 bytes", "DirectIo::Preferred"] {
             assert!(text.contains(part) && !text.contains("ext4"), "{text}");
         }
     };
     assert_refused();
 
-    let preferred = || builder(&data, 1).direct_io(DirectIo::Preferred).open().unwrap();
+    let preferred = || builder(&data, 1).open().unwrap();
     let engine = preferred();
     assert!(engine.opened().without_direct_io);
     crate::support::create_topic(&engine.client(), TopicConfig::default());
@@ -84,7 +89,7 @@ fn missing_direct_io_is_an_error_or_a_reported_fallback() {
         .inject_faults(&[Rule::for_any_file(Op::Allocate, FaultResponse::Errno(libc::EOPNOTSUPP))]);
     let dir = mount_point.join("data");
 
-    let error = builder(&dir, 1).open().map(drop).expect_err("O_DIRECT is required by default");
+    let error = builder(&dir, 1).direct_io(DirectIo::Required).open().map(drop).unwrap_err();
     let refused =
         matches!(error, OpenError::Start(StartError::DirectIo(DirectIoError::Refused { .. })));
     assert!(refused, "{error:?}");
@@ -95,7 +100,7 @@ fn missing_direct_io_is_an_error_or_a_reported_fallback() {
         assert!(text.contains(part), "{part} is missing: {text}");
     }
 
-    let preferred = || builder(&dir, 1).direct_io(DirectIo::Preferred).open();
+    let preferred = || builder(&dir, 1).open();
     let engine = preferred().expect("the page cache will do");
     assert!(engine.opened().without_direct_io);
     let client = engine.client();

@@ -20,9 +20,9 @@ const APPENDS: u64 = 400;
 const FLUSH_COUNT_IF_ONE_PER_APPEND: Range<u64> = APPENDS..APPENDS * 5 / 4;
 const FLUSH_COUNT_IF_AT_LEAST_ONE_PER_APPEND: Range<u64> = APPENDS..u64::MAX;
 
-/// For every runtime and sync method, makes durable appends in the directory `data(case)`. Checks
-/// that the number of device flushes on `disk` is within `flushes`, and that all appends survive
-/// `crash`.
+/// For every runtime, makes durable appends in the directory `data(case)`: to the journal with every
+/// sync method, and to the segment. Checks that the journal's number of device flushes on `disk` is
+/// within `flushes`, and that all appends survive `crash`.
 fn check_all_sync_methods(
     disk: &MountGuard,
     flushes: Range<u64>,
@@ -30,12 +30,15 @@ fn check_all_sync_methods(
     data: impl Fn(&str) -> PathBuf,
 ) {
     for runtime in [Runtime::Ring, Runtime::Glommio, Runtime::Epoll] {
-        for method in [None].into_iter().chain(SyncMethod::ALL.iter().copied().map(Some)) {
-            let case = format!("{runtime}-{}", method.map_or("measured", SyncMethod::name));
+        let methods = [None].into_iter().chain(SyncMethod::ALL.iter().copied().map(Some));
+        for (method, journal) in methods.map(|it| (it, true)).chain([(None, false)]) {
+            let case =
+                format!("{runtime}-{}-{journal}", method.map_or("measured", SyncMethod::name));
             println!("{case}");
             let dir = data(&case);
             let open = || {
-                let builder = builder(&dir, 1).runtime(runtime);
+                let builder =
+                    builder(&dir, 1).runtime(runtime).journal(journal).journal_bytes(4 << 20);
                 method
                     .into_iter()
                     .fold(builder, |it, method| it.sync_method(method))
@@ -44,7 +47,7 @@ fn check_all_sync_methods(
             };
             let engine = open();
             let client = engine.client();
-            create_topic(&client, TopicConfig { enforce_fsync: true, ..TopicConfig::default() });
+            create_topic(&client, TopicConfig::default());
             let [_, _, before] = disk.read_write_flush_counts();
             let append = |tag| {
                 let bytes = tagged_batch(tag, 1, 100);
@@ -62,7 +65,8 @@ fn check_all_sync_methods(
                 &sent,
                 &poll_to_end(&open().client(), PARTITION, 0, 1 << 20),
             );
-            assert!(flushes.contains(&flushed), "{flushed} flushes for {APPENDS} appends");
+            let expected = if journal { &flushes } else { &FLUSH_COUNT_IF_AT_LEAST_ONE_PER_APPEND };
+            assert!(expected.contains(&flushed), "{flushed} flushes for {APPENDS} appends");
         }
     }
 }
@@ -152,11 +156,15 @@ fn with_streams_symlinked_to_fuse_durable_appends_survive_a_power_cut() {
         FLUSH_COUNT_IF_AT_LEAST_ONE_PER_APPEND,
         MountGuard::cut_power,
         |case| {
-            let (data, streams) = (dir.join(case), point.join(case));
+            let data = dir.join(case);
             builder(&data, 1).open().unwrap().close_blocking().unwrap();
-            let _ = std::fs::remove_dir(data.join("streams"));
-            std::fs::create_dir(&streams).unwrap();
-            symlink(streams, data.join("streams")).unwrap();
+            for name in ["streams", "journal"] {
+                let target = point.join(case).join(name);
+                let _ = std::fs::remove_dir(data.join(name));
+                std::fs::create_dir_all(&target).unwrap();
+                symlink(target, data.join(name)).unwrap();
+            }
+            rustix::fs::syncfs(std::fs::File::open(&point).unwrap()).unwrap();
             data
         },
     );

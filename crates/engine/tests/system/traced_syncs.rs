@@ -154,10 +154,8 @@ fn assert_dsync_only_for_overwrites(runtime: Runtime) {
     for (method, journal) in methods.flat_map(|it| [(it, false), (it, true)]) {
         let case = format!("{method:?}-{journal}");
         println!("{case}");
-        let mut builder = builder(&point.join(case), 1).runtime(runtime);
-        if journal {
-            builder = builder.journal(true).journal_bytes(4 << 20).journal_above(0);
-        }
+        let builder = builder(&point.join(case), 1).runtime(runtime);
+        let builder = builder.journal(journal).journal_bytes(4 << 20);
         let engine =
             method.into_iter().fold(builder, |it, way| it.sync_method(way)).open().unwrap();
         let client = engine.client();
@@ -175,7 +173,9 @@ fn assert_dsync_only_for_overwrites(runtime: Runtime) {
         }
         engine.close_blocking().unwrap();
         let fast = verify_and_count_dsync_only_acks(&trace.take_calls(), runtime);
-        if matches!(method, Some(SyncMethod::Dsync | SyncMethod::Thread)) {
+        if !journal {
+            assert_eq!(fast, 0, "a write to a segment is always followed by an fdatasync");
+        } else if matches!(method, Some(SyncMethod::Dsync | SyncMethod::Thread)) {
             // An append can skip the fdatasync only if it overwrites blocks that were zeroed and
             // synced in advance. In the journal, these begin 32 blocks after the first write, so
             // expect only some of the appends to skip it.

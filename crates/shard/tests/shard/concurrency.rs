@@ -91,7 +91,7 @@ fn a_slow_sync_delays_only_the_appends_that_wait_for_it() {
             slow.push(client.append(id(0), batch([n]), Ack::Durable));
             client.append(id(1), batch([n]), Ack::Durable).await.unwrap();
             let records = client.poll(id(0), query_from(0)).await.unwrap();
-            assert!(records.messages() as u64 >= n, "appended is readable");
+            assert_eq!(records.messages(), 1, "the durable appends are not visible yet");
             let took = sim.clock().now_us() - begun;
             assert!(took < 20_000, "{took} us");
         }

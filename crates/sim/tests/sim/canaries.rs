@@ -44,8 +44,9 @@ fn assert_loses_batches(canary: Canary) {
 
 #[test]
 fn acknowledging_an_append_as_written_while_it_is_only_in_memory_is_caught() {
-    let failure = first_failure(Canary::EarlyAck);
-    assert!(failure.violation.contains("was promised"), "{failure}");
+    first_failure_in(Scenario::Storage, Canary::EarlyAck, |failure| {
+        failure.violation.contains("was promised")
+    });
 }
 
 #[test]

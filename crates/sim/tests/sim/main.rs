@@ -3,6 +3,7 @@
 mod canaries;
 #[path = "../../../storage/tests/storage/common/mod.rs"]
 mod common;
+mod coverage;
 mod journal;
 mod replica;
 mod seeds;

@@ -1,29 +1,15 @@
 //! A sample of the tier scenario: the guarantees hold, rare states are reached, canaries are caught.
 
-use corelog_sim::{Campaign, CampaignResult, Scenario};
+use corelog_sim::Scenario;
 use corelog_storage::canary::{Canary, set};
+
+use crate::coverage::assert_seeds_pass_and_cover_every_rare_state;
 
 const SEEDS: u64 = 100;
 
 #[test]
 fn tier_simulations_pass_and_cover_every_required_rare_state() {
-    let campaign = Campaign {
-        first_seed: 0,
-        seeds_max: SEEDS,
-        deadline: None,
-        threads: 2,
-        events_in_failure_report: 100,
-    };
-    let CampaignResult { finished_seeds: seeds, probes, failure } =
-        campaign.run_scenario(Scenario::Tier);
-    if let Some(failure) = failure {
-        panic!("{failure}");
-    }
-    assert_eq!(seeds, SEEDS);
-    assert!(
-        probes.unreached_probes().is_empty(),
-        "not all were reached in {SEEDS} seeds:\n{probes}"
-    );
+    assert_seeds_pass_and_cover_every_rare_state(Scenario::Tier, 0..6 * SEEDS, SEEDS);
 }
 
 #[test]

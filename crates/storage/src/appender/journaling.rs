@@ -154,11 +154,6 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Like [`Appender::free_empty_queues`], but only for the queue of responses.
-    pub(crate) fn shrink_response_queue(&mut self) {
-        self.ready_responses.shrink_to_fit();
-    }
-
     /// Bytes of the log that are only in the backlog.
     pub(crate) fn undrained_bytes(&self) -> usize {
         self.journaling.as_ref().map_or(0, |journaling| journaling.undrained_bytes)

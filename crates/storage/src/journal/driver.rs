@@ -71,6 +71,7 @@ impl<P: Platform> JournalCore<P> {
                                 core.now_us(),
                             );
                         }
+                        state.recycle(group);
                         Ok(())
                     },
                     move |core, is_ok| {

@@ -60,18 +60,21 @@ pub(super) struct RecordGroup {
     /// record requests durability.
     pub(super) needs_dsync: bool,
     header: [u8; journal_group::LEN],
-    records: Vec<([u8; journal_record::LEN], Bytes)>,
+    records: Records,
 }
 
+/// Each record's header and batch.
+type Records = Vec<([u8; journal_record::LEN], Bytes)>;
+
 impl RecordGroup {
-    fn new(head: &JournalHead, position: u64, records: usize) -> Self {
+    fn new(head: &JournalHead, position: u64, records: Records) -> Self {
         RecordGroup {
             ring_position: position,
             file_offset: JOURNAL_RING_AT + position % head.size,
             len: journal_group::LEN as u64,
             needs_dsync: true,
             header: [0; _],
-            records: Vec::with_capacity(records),
+            records,
         }
     }
 
@@ -116,6 +119,8 @@ pub(super) struct Ring {
     /// The journal's head, as it is stored in both slots.
     pub(super) stored_file_header: JournalHead,
     open_group: RecordGroup,
+    /// The empty lists of groups that are written, for reuse.
+    spare_record_lists: Vec<Records>,
     queued_groups: VecDeque<RecordGroup>,
     /// The dispatched groups, each with its position, the next group's position, and whether its
     /// write has completed.
@@ -144,7 +149,8 @@ pub(super) struct Ring {
 impl Ring {
     pub(super) fn new(head: JournalHead) -> Self {
         Ring {
-            open_group: RecordGroup::new(&head, head.start, 0),
+            open_group: RecordGroup::new(&head, head.start, Records::new()),
+            spare_record_lists: Vec::new(),
             queued_groups: VecDeque::new(),
             in_flight_group_writes: VecDeque::new(),
             written_position: head.start,
@@ -285,10 +291,17 @@ impl Ring {
             let next = RecordGroup::new(
                 &self.stored_file_header,
                 self.end_position(),
-                self.open_group.records.len(),
+                self.spare_record_lists.pop().unwrap_or_default(),
             );
             self.queued_groups.push_back(std::mem::replace(&mut self.open_group, next));
             (self.shortest_running_flush_timer, self.flush_timer_to_start) = (None, None);
+        }
+    }
+
+    pub(super) fn recycle(&mut self, RecordGroup { mut records, .. }: RecordGroup) {
+        if self.spare_record_lists.len() < WRITES_IN_FLIGHT_MAX {
+            records.clear();
+            self.spare_record_lists.push(records);
         }
     }
 

@@ -535,6 +535,10 @@ impl JournalState {
         }
     }
 
+    pub(super) fn recycle(&mut self, written: RecordGroup) {
+        self.ring().recycle(written);
+    }
+
     pub(super) fn on_zero_fill_completed(&mut self) {
         self.in_flight.writes -= 1;
         self.ring().on_zero_fill_completed();

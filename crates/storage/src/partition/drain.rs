@@ -26,8 +26,9 @@ use crate::journal::{
 };
 use crate::signal::Promise;
 
-/// A backlog of this many bytes is drained, however empty the journal is.
-const DRAIN_THRESHOLD_BACKLOG_BYTES: usize = 1 << 20;
+/// A backlog of this many bytes is drained, however empty the journal is. Each drain delays a few
+/// appends with its syncs. At 1 MiB, that is more than 1 % of the appends of 12 kB.
+const DRAIN_THRESHOLD_BACKLOG_BYTES: usize = 8 << 20;
 /// The first and the longest delay before a failed drain is retried. The delay doubles after each
 /// failure.
 const MIN_AND_MAX_RETRY_DELAY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];

@@ -558,7 +558,9 @@ fn offsets_served_after_removing_path_while_running(path: &str, flags: &str) -> 
     broker.process.signal(Signal::TERM);
     broker.process.wait();
     let broker = fixture.start_broker("data", flags);
-    assert_command_result(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted");
+    // The clean stop has recorded that the journal was drained.
+    let result = if path.ends_with("journal") { "No unresolved loss" } else { "Accepted" };
+    assert_command_result(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, result);
     drop(broker);
     let mut broker = fixture.start_broker("data", flags);
     broker.http.await_status_and_body("/ready", 200, "");

@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
 use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteCatalog, RemoteManifest};
 use corelog_format::{JOURNAL_RING_AT, JournalHead, scan_journal};
@@ -99,18 +98,7 @@ impl UndamagedNodeFixture {
         let late: Vec<TopicPartition> = (0..late_partitions)
             .map(|partition| (PARTITION_CREATED_AFTER_SNAPSHOT.0, partition))
             .collect();
-        // Poll first to create the directories, which would otherwise slow the sends down.
-        late.iter().for_each(|log| assert!(client.poll_batches_with_offsets(*log, 0).is_ok()));
-        // A shard uses its journal once enough partitions are written within the same wall-clock
-        // second, and keeps using it until the end of the next second. So repeat the sends until
-        // they all fall within one second.
-        let second = || UNIX_EPOCH.elapsed().unwrap().as_secs();
-        let send = || {
-            let began = second();
-            it.append(&mut client, &late);
-            second() - began
-        };
-        until("sent within one second of the clock", send, |passed| !has_journal || *passed == 0);
+        it.append(&mut client, &late);
         it.append(&mut client, &[PARTITION_TO_DAMAGE]);
         if has_journal {
             // Wait until the journal's head records all records as synced. Recovery would treat
@@ -129,7 +117,7 @@ impl UndamagedNodeFixture {
         assert_eq!(it.acknowledged.intact_messages_in(&it.files), it.acknowledged.all_ids());
         let local =
             it.acknowledged.intact_messages_in(&it.files.subtree("data/streams/0/topics/0"));
-        let local_end = if has_journal { 14 } else { 15 };
+        let local_end = if has_journal { 13 } else { 15 };
         assert_eq!(local, (6..local_end).map(|offset| (PARTITION_TO_DAMAGE, offset)).collect());
         it
     }

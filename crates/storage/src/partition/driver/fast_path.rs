@@ -71,7 +71,6 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             return self.appender.borrow_mut().free_empty_queues();
         }
         self.send_ready_acks();
-        self.appender.borrow_mut().shrink_response_queue();
         let readable = self.appender.borrow().readable_end_offset();
         self.wake_waiting_polls(readable);
     }

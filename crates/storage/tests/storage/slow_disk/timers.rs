@@ -160,7 +160,7 @@ fn many_partitions_are_synced_soon_beside_a_durable_producer_that_keeps_its_rate
         shard.run_ms_and_measure_rates(1_000);
         let in_first_second = sends.take().len();
         shard.run_ms_and_measure_rates(3_000);
-        assert_eq!(shard.shared.unsynced_age_us(), 0);
+        assert!(unsynced_age_ms(&shard) < 5, "only the producer's append in flight is unsynced");
         in_first_second
     };
     let (with, without) = (sends_while_syncs_are_due(true), sends_while_syncs_are_due(false));
