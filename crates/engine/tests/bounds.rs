@@ -144,12 +144,7 @@ fn poll_with_retry(client: &Client, id: PartitionId) -> corelog::Records {
 fn verify_topic(client: &Client, topic: u32, partitions: u32, rounds: u32) {
     for partition in 0..partitions {
         let records = poll_with_retry(client, partition_id(topic, partition));
-        assert_eq!(
-            (records.first_offset(), records.messages()),
-            (Some(0), rounds),
-            "{partition} ends at {}",
-            records.end_offset()
-        );
+        assert_eq!((records.first_offset(), records.messages()), (Some(0), rounds), "{partition}");
         for batch in records.batches() {
             batch.expect("whole").verify().expect("as it was sent");
         }

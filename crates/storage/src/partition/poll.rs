@@ -71,7 +71,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         polled
     }
 
-    /// Returns the same result as [`Partition::poll`] without waiting, if the first message is in
+    /// Returns the same result as [`Partition::poll`] without waiting, if all its messages are in
     /// memory and no long batch has to be sliced. Otherwise returns `None`, and changes and counts
     /// nothing.
     pub fn poll_memory(&self, query: PollQuery) -> Option<Polled<BytesOf<P>>> {

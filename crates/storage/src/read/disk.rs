@@ -79,7 +79,9 @@ pub(super) async fn serve_from_segment<P: Platform>(
         if is_finished {
             cursor.release_consumed_window(reader.sequentially_read_bytes, is_last);
         }
+        // The backlog may continue the segment's data, and serving it needs no read.
         if is_last
+            || end >= cursor.source.end_position
             || selection.is_done()
             || should_end_poll(selection, &cursor, held, reader.last_batch_bytes)
         {

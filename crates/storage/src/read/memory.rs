@@ -20,8 +20,7 @@ pub(super) fn is_inside_large_batch<P: Platform>(view: &LogView<P>, offset: u64)
     batch.is_some_and(|batch| batch.base_offset < offset && batch.len > LARGE_BATCH_THRESHOLD_BYTES)
 }
 
-/// Adds batches from memory until the selection is full, if its next offset is in memory. Memory
-/// extends to the end of the log, so this completes the poll.
+/// Adds batches from memory until the selection is full, if its next offset is in memory.
 pub(super) fn serve_from_tail_buffer<P: Platform>(
     view: &LogView<P>,
     selection: &mut PollSelection<BytesOf<P>>,

@@ -155,7 +155,7 @@ impl<B: SharedBytes> AsRef<[u8]> for Piece<B> {
     }
 }
 
-/// Serves a poll without I/O, if it starts at a message in memory and slices no long batch.
+/// Serves a poll without I/O, if all its messages are in memory and it slices no long batch.
 /// `query.from` must not be [`From::Next`].
 pub(crate) fn poll_memory<P: Platform>(
     view: &LogView<P>,
@@ -180,7 +180,7 @@ pub(crate) fn poll_memory<P: Platform>(
     }
     selection.batch_bytes_max = reader.batch_bytes_max();
     while !selection.is_done() && try_serve_from_memory(view, &mut selection, end) {}
-    selection.into_reply(Served::FromMemory).ok()
+    selection.is_done().then(|| selection.into_reply(Served::FromMemory).ok())?
 }
 
 /// Serves from the tail buffer or the backlog, whichever holds the next offset. Returns whether

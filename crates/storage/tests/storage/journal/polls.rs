@@ -95,6 +95,20 @@ fn polls_return_the_same_data_from_segment_tail_and_backlog() {
 }
 
 #[test]
+fn a_poll_continues_from_the_backlog_into_a_segment() {
+    let sim = Sim::new(4);
+    let mut setup = ShardSetup::new(1);
+    setup.limits.cache_bytes = 0;
+    let mut shard = setup.start(&sim);
+    shard.append_to_each(0..1, &SMALL_PAYLOAD_SIZES, Ack::Durable);
+    shard.append_to_each(0..1, &[70_000], Ack::Durable);
+    assert!(shard.stats().backlog_bytes > 0);
+    assert!(shard.logs[0].poll_memory(query(From::First, 3, 1 << 20)).is_some());
+    assert!(shard.logs[0].poll_memory(query(From::First, 4, 1 << 20)).is_none());
+    assert_eq!(shard.run(poll(&shard.logs[0], From::First, 4, 1 << 20)).unwrap().message_count, 4);
+}
+
+#[test]
 fn the_backlog_is_served_without_reading_a_file() {
     let sim = Sim::new(2);
     let mut shard = ShardSetup::new(4).start(&sim);
