@@ -39,6 +39,12 @@ impl<D: Disk, A> Appender<D, A> {
         self.config.enforce_fsync
     }
 
+    /// Whether batches must be synced before the file gets its exact length. For an `enforce_fsync`
+    /// topic, recovery takes that length as proof that a crash cannot have torn them.
+    pub(crate) fn must_sync_before_truncation(&self) -> bool {
+        self.config.enforce_fsync && self.durable_end.next_offset < self.written_end.next_offset
+    }
+
     /// Whether the next batch waits for the segment to be durable before it goes to the journal.
     pub(super) fn next_batch_awaits_sync(&self) -> bool {
         self.is_in_mode(JournalMode::AwaitsSegmentSync)

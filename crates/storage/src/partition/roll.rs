@@ -125,6 +125,10 @@ async fn truncate_and_sync_active_file<P: Platform, A: Answer>(
             file
         }
     };
+    if inner.appender.borrow().must_sync_before_truncation() {
+        inner.view.counters.add(|c| &c.syncs, 1);
+        inner.shared.sync_log_file(&file).await?;
+    }
     file.set_len(end.position).await?;
     inner.view.counters.add(|c| &c.syncs, 1);
     inner.shared.sync_log_file(&file).await

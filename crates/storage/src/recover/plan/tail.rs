@@ -178,6 +178,9 @@ impl TailPlanner<'_> {
                 .filter(|_| context.disk_writability >= DiskWritability::FullAndOverwritesFail);
             if outcome.unsynced_from.is_none() {
                 self.plan_rewrites_and_syncs();
+            } else if synced.is_none() && mark != Some(end) {
+                // The tail is served. It cannot be rewritten, but after a kill a sync suffices.
+                self.steps.push(RecoveryStep::SyncSegment(end.segment));
             }
             return outcome;
         }

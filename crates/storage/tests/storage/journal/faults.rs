@@ -377,3 +377,21 @@ fn a_torn_drain_is_replayed_although_the_manifest_is_lost() {
     assert_eq!(shard.open_reports[0].damage, [OpenDamage::Manifest]);
     shard.assert_survives_power_cut();
 }
+
+/// A close or a roll gives the segment its exact length, directly after the backlog was copied.
+#[test]
+fn a_power_cut_while_a_drained_segment_is_sealed_is_not_reported_as_an_alteration() {
+    for seed in 0..40 {
+        let sim = Sim::new(seed);
+        let mut setup = ShardSetup::new(1);
+        setup.config.enforce_fsync = true;
+        let mut shard = setup.start(&sim);
+        shard.append_rounds(4, 0..1, 3_000);
+        // The first sync follows the allocation.
+        sim.disk().inject(Fault::halt().of(IoOp::Sync).on(".log").from_nth(2));
+        assert!(sim.run_until_halt(1 << 24, shard.logs[0].close()).is_none());
+        let shard = shard.restart(|| sim.disk().power_cut(seed));
+        assert_eq!(shard.open_reports[0].altered, None, "seed {seed}");
+        shard.assert_all_partitions_match_models();
+    }
+}

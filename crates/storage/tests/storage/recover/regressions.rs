@@ -76,6 +76,21 @@ fn a_full_disk_fails_the_open_instead_of_hiding_synced_batches() {
 }
 
 #[test]
+fn a_tail_that_a_full_disk_cannot_rewrite_is_synced_before_it_is_served() {
+    for seed in 0..8 {
+        let (sim, config) = (Sim::new(seed), small_segment_config());
+        append_batches_and_kill(&sim, config.clone(), &[5_000; 3]);
+        sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".log").for_ever());
+        let readable_end =
+            || sim.run(try_open(sim.platform(), config.clone())).unwrap().0.readable_end();
+        assert_eq!(readable_end(), 3);
+        sim.disk().power_cut(seed);
+        sim.disk().lift_all();
+        assert_eq!(readable_end(), 3, "seed {seed}");
+    }
+}
+
+#[test]
 fn a_segment_is_recreated_if_recovery_failed_to_sync_its_directory_entry() {
     for kind in ["never created", "missing"] {
         for code in [errno::ENOSPC, errno::EIO] {
