@@ -215,6 +215,11 @@ pub trait File: 'static {
         async { Ok(false) }
     }
 
+    /// The space that is available on the file's file system, in bytes.
+    fn free_bytes(&self) -> impl Future<Output = Result<u64, IoError>> {
+        async { Ok(u64::MAX) }
+    }
+
     /// Closes the file and reports any error. Await every read and write first.
     fn close(self) -> impl Future<Output = Result<(), IoError>>;
 }

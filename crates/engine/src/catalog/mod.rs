@@ -230,7 +230,7 @@ impl CatalogWriter {
 
     /// Records how many journal files may hold batches.
     pub(crate) fn set_journal_file_count(&self, count: u32) -> Result<(), ChangeError> {
-        if self.model().journal_file_count() != count {
+        if self.model().journal_file_count() != count || self.store.may_hold_failed_change() {
             self.commit_change(|_| {
                 Ok(((), ChangePlan::default().with_journal_file_count(Some(count))))
             })?;

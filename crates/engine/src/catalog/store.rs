@@ -262,6 +262,11 @@ impl CatalogStore {
         self.commit_dyn(rows, &all_rows)
     }
 
+    /// Whether the file may contain a change that has failed.
+    pub(super) fn may_hold_failed_change(&self) -> bool {
+        self.database.borrow().is_none()
+    }
+
     fn commit_dyn(
         &self,
         rows: &[Row],
@@ -549,5 +554,25 @@ fn convert_error(path: &Path, error: impl Into<redb::Error>) -> CatalogError {
             why: format!("its database format is {found}, which this build cannot read"),
         },
         other => CatalogError::Store(Box::new(other)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::CatalogWriter;
+    use super::*;
+
+    #[test]
+    fn a_journal_count_is_cleared_in_the_file_even_if_only_a_failed_change_had_set_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("catalog.redb");
+        let open = || CatalogWriter::open(&path, Default::default(), EventLogger::for_test());
+        let writer = open().unwrap();
+        // The change reaches the file but not the model, and the rewrite fails.
+        writer.store.commit(&[Row::JournalFileCount(2)], Vec::new).unwrap();
+        writer.store.database.take();
+        writer.set_journal_file_count(0).unwrap();
+        drop(writer);
+        assert_eq!(open().unwrap().model().journal_file_count(), 0);
     }
 }

@@ -46,10 +46,7 @@ const REPLAY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before another attempt to remove or create the journal files.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Automatic journals, which are created on demand, together grow to at most the free disk space
-/// divided by this number. They are not created if that would shrink each one below
-/// `ON_DEMAND_JOURNAL_BYTES_MIN`.
-const FREE_SPACE_TO_JOURNAL_RATIO_MIN: u64 = 16;
+/// Automatic journals are not created if their share of the free space is less than this for each.
 const ON_DEMAND_JOURNAL_BYTES_MIN: u64 = 2 << 20;
 
 type BoxedError = Box<dyn std::error::Error>;
@@ -146,7 +143,7 @@ impl Journals {
     ) -> Result<Journals, OpenError> {
         let mut numbers = journal_numbers_on_disk(&dir).map_err(OpenError::Directory)?;
         numbers.extend(0..model.journal_file_count());
-        let is_used = settings.is_some() || !numbers.is_empty();
+        let is_used = settings.is_some() || !numbers.is_empty() || dir.journal_dir().is_dir();
         let stage = if is_used {
             JournalSetupStage::Replaying { is_slow_replay_logged: false }
         } else {
@@ -386,7 +383,7 @@ impl Journals {
             .or_else(|_| rustix::fs::statvfs(self.dir.root()))
             .ok()?;
         let share = disk.f_bavail.saturating_mul(disk.f_frsize)
-            / FREE_SPACE_TO_JOURNAL_RATIO_MIN
+            / JournalConfig::FREE_SPACE_TO_JOURNAL_RATIO_MIN
             / self.shards.count() as u64;
         let bytes = settings.file_bytes.min(corelog_io::align_down(share));
         (bytes >= settings.file_bytes.min(ON_DEMAND_JOURNAL_BYTES_MIN))
@@ -536,9 +533,12 @@ impl Journals {
         if let Err(error) = created.and_then(|()| Ok(writer.set_journal_file_count(count as u32)?))
         {
             // Truncate the new files, which would otherwise use the last space on a full disk.
-            // Unlinking does not free the space of an open file.
-            for number in 0..count as u32 {
-                let _ = proven::create(&self.journal_file_path(number));
+            // Unlinking does not free the space of an open file. While the catalog's file may count
+            // them, they must stay, or the next startup would report them as lost.
+            if writer.set_journal_file_count(0).is_ok() {
+                for number in 0..count as u32 {
+                    let _ = proven::create(&self.journal_file_path(number));
+                }
             }
             return Err(error);
         }

@@ -247,6 +247,11 @@ impl File for SimFile {
         Ok(self.disk.inner.state.borrow().hard_linked_inodes.contains(&ino))
     }
 
+    async fn free_bytes(&self) -> Result<u64, IoError> {
+        let state = self.disk.inner.state.borrow();
+        Ok(state.limits.capacity_bytes.saturating_sub(state.used_bytes))
+    }
+
     async fn close(self) -> Result<(), IoError> {
         let in_flight = {
             let mut state = self.disk.inner.state.borrow_mut();

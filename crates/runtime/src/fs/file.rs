@@ -352,6 +352,14 @@ impl File for RealFile {
         self.run_on_file_thread(IoOp::Open, is_linked).await
     }
 
+    async fn free_bytes(&self) -> Result<u64, IoError> {
+        self.run_on_file_thread(IoOp::Allocate, |fd| {
+            let disk = rustix::fs::fstatvfs(fd)?;
+            Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+        })
+        .await
+    }
+
     async fn len(&self) -> Result<u64, IoError> {
         // The length is usually queried right after opening, so this saves a trip to a file thread
         // when many files are opened.

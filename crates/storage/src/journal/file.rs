@@ -87,8 +87,12 @@ impl<P: Platform> JournalFile<P> {
     }
 
     /// Extends a ring of `from` bytes to the size in `head`, durably, and then stores `head`.
-    /// Returns false, and stores nothing, if the space cannot be allocated.
+    /// Returns false, and stores nothing, if the space cannot be spared or allocated.
     pub(super) async fn grow(&self, from: u64, head: JournalHead) -> Result<bool, IoError> {
+        let (needed, free) = (head.size * u64::from(head.shards), self.handle.free_bytes().await);
+        if !free.is_ok_and(|free| needed <= free / JournalConfig::FREE_SPACE_TO_JOURNAL_RATIO_MIN) {
+            return Ok(false);
+        }
         let len = JOURNAL_RING_AT + from;
         if self.handle.extend(len, JOURNAL_RING_AT + head.size).await.is_err() {
             // ext4 keeps the blocks that a failed allocation did get.

@@ -97,6 +97,9 @@ pub struct JournalConfig {
 }
 
 impl JournalConfig {
+    /// Journals that grow take at most the free disk space divided by this number, all together.
+    pub const FREE_SPACE_TO_JOURNAL_RATIO_MIN: u64 = 16;
+
     /// Creates the configuration for a journal of `bytes` at `path`, with default options.
     pub fn new(path: PathBuf, bytes: u64, salt: u64) -> Self {
         JournalConfig {

@@ -85,9 +85,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if let Some((new, old)) = new.tiering.as_ref().zip(inner.tiering.as_ref()) {
             new.inherit_bucket_state(old);
         }
-        // On a read-only file system, recovery cannot sync the log, but polls still serve its
-        // unsynced part. Keep `is_durable_end_unknown` set in that case, because it makes a backup
-        // include that part too.
+        // On a read-only file system, recovery cannot sync the log, but polls still serve the
+        // unsynced batches of the weaker levels. Keep `is_durable_end_unknown` set in that case,
+        // because it makes a backup include the unsynced part too.
         let serves_unsynced = !new.config.enforce_fsync
             && partition.fault().is_some_and(|it| it.error.is_read_only());
         new.is_durable_end_unknown

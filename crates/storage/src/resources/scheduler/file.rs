@@ -75,6 +75,10 @@ impl<P: Platform> File for ScheduledFile<P> {
         self.file.is_linked().await
     }
 
+    async fn free_bytes(&self) -> Result<u64, IoError> {
+        self.file.free_bytes().await
+    }
+
     async fn close(self) -> Result<(), IoError> {
         close_if_last_reference(Some(self.file)).await
     }

@@ -39,6 +39,15 @@ fn a_journal_that_could_not_grow_keeps_working_and_grows_in_a_later_lap() {
 }
 
 #[test]
+fn a_journal_does_not_grow_beyond_a_sixteenth_of_the_space_that_is_free_then() {
+    let sim = Sim::new(1);
+    let mut shard = growing_shard(&sim);
+    sim.disk().set_capacity(15 * BYTES_MAX);
+    shard.append_rounds(600, 0..4, 100);
+    assert_eq!(shard.stats().capacity_bytes, BYTES_MAX / 2);
+}
+
+#[test]
 fn a_power_cut_loses_nothing_while_growth_is_slower_than_the_appends() {
     for rounds in 4..14 {
         let sim = Sim::new(rounds);
