@@ -79,7 +79,7 @@ pub(crate) struct ResourceUsage {
     /// The growth of the whole machine's page cache. Negative if it shrank.
     pub(crate) page_cache_growth_bytes: Option<i64>,
     /// The syncs of log files and journals that the engine started, or `None` in phases without the
-    /// engine. The O_DSYNC writes of a topic with `enforce_fsync` are not counted.
+    /// engine.
     pub(crate) engine_syncs: Option<u64>,
     /// The journals' activity. None without a journal, and in phases without the engine.
     pub(crate) journal: Option<JournalUse>,

@@ -28,7 +28,7 @@ fn main() -> Result<()> {
 
 /// Returns the number of messages that were read back.
 pub(crate) fn run_example(dir: &Path) -> Result<u64> {
-    let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(2).open()?;
+    let engine = Engine::builder(dir).shards(2).open()?;
     let config = TopicConfig { partitions: PARTITIONS, ..TopicConfig::default() };
     let partitions = engine.client().catalog().ensure_topic("shop", "orders", config).wait()?;
 

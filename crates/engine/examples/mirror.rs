@@ -23,12 +23,8 @@ fn main() -> Result<()> {
 
 /// Appends to the source, brings the mirror up to date and returns the end of both logs.
 pub(crate) fn run_example(source_dir: &Path, mirror_dir: &Path) -> Result<u64> {
-    let source = Engine::builder(source_dir).runtime(Runtime::best_available()).shards(1).open()?;
-    let mirror = Engine::builder(mirror_dir)
-        .runtime(Runtime::best_available())
-        .shards(1)
-        .replica(true)
-        .open()?;
+    let source = Engine::builder(source_dir).shards(1).open()?;
+    let mirror = Engine::builder(mirror_dir).shards(1).replica(true).open()?;
     let (from, to) =
         (ensure_orders_partition(&source.client())?, ensure_orders_partition(&mirror.client())?);
     for order in 0..100 {

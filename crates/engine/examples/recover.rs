@@ -42,7 +42,7 @@ fn main() -> Result<(), BoxedError> {
 
 /// Appends many batches, then aborts the process without closing the engine.
 fn write_and_abort(dir: &Path) -> Result<(), BoxedError> {
-    let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
+    let engine = Engine::builder(dir).shards(1).open()?;
     let client = engine.client();
     client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).wait()?;
     let mut batch = BatchBuilder::new();
@@ -64,7 +64,6 @@ pub(crate) struct ReadSummary {
 /// Opens `dir`, prints the recovery report and reads every partition.
 pub(crate) fn recover_and_read_all(dir: &Path) -> Result<ReadSummary, BoxedError> {
     let engine = Engine::builder(dir)
-        .runtime(Runtime::best_available())
         .on_progress(|progress| {
             println!("{} of {} partitions are open", progress.done, progress.partitions);
             ControlFlow::Continue(())

@@ -50,7 +50,7 @@ fn main() -> ExitCode {
 fn replay_and_list_differences(segment: &[u8]) -> Result<Vec<String>, Box<dyn Error>> {
     let source = SourceSegment::read(segment)?;
     let dir = tempfile::Builder::new().prefix(".replay-").tempdir_in(".")?;
-    let engine = Engine::builder(dir.path()).runtime(Runtime::best_available()).shards(1).open()?;
+    let engine = Engine::builder(dir.path()).shards(1).open()?;
     let client = engine.client();
     client.catalog().ensure_topic("replay", "segment", TopicConfig::default()).wait()?;
 

@@ -34,7 +34,7 @@ fn main() -> Result<(), BoxedError> {
 
 /// Runs the example, and returns the lines that were read.
 pub(crate) fn run_example(dir: &Path) -> Result<Vec<String>, BoxedError> {
-    let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
+    let engine = Engine::builder(dir).shards(1).open()?;
     let client = engine.client();
     client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).wait()?;
     let writer = client.clone();

@@ -166,7 +166,7 @@ pub(super) async fn last_visible_message_offset(
 ) -> Result<u64, Failure> {
     let bounds = server.engine_client.log(partition).bounds().await;
     let bounds =
-        bounds.map_err(|error| Failure::InReplyHeader(status::from_control_error(&error)))?;
+        bounds.map_err(|error| Failure::InReplyHeader(status::from_bounds_error(&error)))?;
     Ok(bounds.visible.saturating_sub(1))
 }
 

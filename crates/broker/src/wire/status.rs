@@ -244,6 +244,17 @@ pub(crate) fn from_control_error(error: &ControlError) -> Status {
     }
 }
 
+/// Maps the error of reading a partition's bounds, with the statuses of a poll.
+pub(crate) fn from_bounds_error(error: &ControlError) -> Status {
+    match error {
+        ControlError::Unavailable(Unavailable::UnknownPartition(_)) => Status::PARTITION_NOT_FOUND,
+        ControlError::Unavailable(why @ (Unavailable::Busy | Unavailable::Closed)) => {
+            from_unavailable(why)
+        }
+        _ => Status::CANNOT_READ,
+    }
+}
+
 /// Maps the error of joining or leaving a group.
 pub(crate) fn from_group_error(error: &GroupError) -> Status {
     match error {
@@ -262,6 +273,7 @@ mod tests {
     fn a_request_that_may_have_been_applied_is_never_reported_as_not_accepted() {
         assert_eq!(from_append_error(&AppendError::Closed), Status(57));
         assert_eq!(from_poll_error(&PollError::Closed), Status(57));
+        assert_eq!(from_bounds_error(&ControlError::Unavailable(Unavailable::Closed)), Status(57));
         assert_eq!(from_offset_error(&Unavailable::Closed.into()), Status(57));
         assert_eq!(
             from_offset_error(&OffsetError::Storage(storage::OffsetError::Closed)),

@@ -30,7 +30,7 @@ fn an_unknown_level_or_a_weaker_one_in_a_cluster_is_refused() {
     let dir = temp_dir();
     let print = |flags| broker_launcher(&dir).flags("--print-config").flags(flags).run_to_exit();
     print("").assert_code_and_output(0, "\nacknowledge = \"durable\"");
-    print("--acknowledge fast").assert_code_and_output(1, "one of appended, written, durable");
+    print("--acknowledge fast").assert_code_and_output(2, "one of appended, written, durable");
     print("--acknowledge written --cluster-listen 127.0.0.1:0")
         .assert_code_and_output(1, "acknowledge must be durable");
 }

@@ -22,8 +22,9 @@ use crate::support::{
     rerun_test_in_child_process, small_limits, small_segments_config, tagged_batch,
 };
 
+/// The batch is too large for the journal, so it goes to its segment.
 fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64) -> SentBatch {
-    let bytes = tagged_batch(tag, 1, 60_000);
+    let bytes = tagged_batch(tag, 1, 66_000);
     let appended = client.append_blocking(id, bytes.clone(), Ack::Durable).expect("it fits");
     SentBatch { bytes, acknowledgement: appended }
 }

@@ -70,8 +70,7 @@ fn shard_code_that_uses_glommio_is_told_to_name_that_runtime() {
     let dir = crate::support::fresh_dir("runtimes_default");
     let engine = corelog::Engine::builder(dir).shards(1).open().unwrap();
     assert_eq!(engine.opened().runtime, Runtime::Ring);
-    let sleep =
-        engine.run_on_shard(0, |_| glommio::timer::sleep(std::time::Duration::from_millis(1)));
-    let error = futures_lite::future::block_on(sleep).unwrap_err().to_string();
+    let job = engine.run_on_shard(0, |_| glommio::spawn_local(async {}));
+    let error = futures_lite::future::block_on(job).unwrap_err().to_string();
     assert!(error.contains("runtime(Runtime::Glommio)"), "{error}");
 }
