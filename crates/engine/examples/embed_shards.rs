@@ -10,7 +10,6 @@
 
 use std::path::{Path, PathBuf};
 
-use corelog::machine::Runtime;
 use corelog::{
     Ack, BatchBuilder, Engine, Message, PartitionId, Poll, Result, ShardContext, TopicConfig,
 };

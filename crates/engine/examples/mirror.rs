@@ -5,7 +5,6 @@
 use std::error::Error;
 use std::path::Path;
 
-use corelog::machine::Runtime;
 use corelog::replication::Log;
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 

@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 use corelog::calls::Call;
 use corelog::error::AppendError;
 use corelog::format::{Expect, Step, UnverifiedBatch, scan};
-use corelog::machine::Runtime;
 use corelog::{Ack, Appended, Bytes, Client, Engine, PartitionId, Poll, TopicConfig};
 
 /// The partition that the segment is replayed into.

@@ -13,7 +13,6 @@ use std::thread;
 use std::time::Duration;
 
 use corelog::consumers::{ConsumerKey, ConsumerKind};
-use corelog::machine::Runtime;
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 
 pub(crate) type BoxedError = Box<dyn Error + Send + Sync>;
