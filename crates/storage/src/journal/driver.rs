@@ -113,6 +113,10 @@ impl<P: Platform> JournalCore<P> {
                 self.shared.platform().spawn().yield_now(),
                 JournalState::on_yield_for_records_ended,
             ),
+            JournalStep::WaitForProducers(FlushTimer { delay, group_position }) => self
+                .update_state_after_delay(delay, move |s| {
+                    s.on_wait_for_producers_ended(group_position)
+                }),
             JournalStep::SubmitWrites => self.update_state_after(
                 self.shared.platform().spawn().turn_to_io(),
                 JournalState::on_writes_submitted,

@@ -285,6 +285,10 @@ impl Ring {
         if self.open_group.needs_dsync { self.open_group.record_count() } else { 0 }
     }
 
+    pub(super) fn open_group_position(&self) -> u64 {
+        self.open_group.ring_position
+    }
+
     /// Queues the open group for writing, unless it is empty, and opens a new one.
     pub(super) fn close_group(&mut self) {
         if !self.open_group.records.is_empty() {

@@ -80,6 +80,8 @@ pub(super) enum JournalStep {
     /// Yield once, so that other tasks can add records, then call
     /// [`JournalState::on_yield_for_records_ended`].
     YieldForMoreRecords,
+    /// After the delay, call [`JournalState::on_wait_for_producers_ended`] for the group.
+    WaitForProducers(FlushTimer),
     /// Let the thread submit its writes to the device, then call
     /// [`JournalState::on_writes_submitted`].
     SubmitWrites,
@@ -128,6 +130,8 @@ struct InFlightJournalSteps {
     writes: usize,
     drains: usize,
     yielding_for_records: bool,
+    /// The position of the last group that has waited for producers.
+    waiting_group_position: Option<u64>,
     write_submission: WriteSubmissionState,
     syncing: bool,
     storing_file_header: bool,
@@ -460,8 +464,16 @@ impl JournalState {
         let ring = self.ring.as_ref()?;
         if self.fault.is_none() && !self.in_flight.yielding_for_records && ring.should_close_group()
         {
-            self.in_flight.yielding_for_records = true;
-            return Some(JournalStep::YieldForMoreRecords);
+            let records = ring.open_group_record_count_if_dsync();
+            let Some(delay) = self.overlap_estimator.time_to_wait(records) else {
+                self.in_flight.yielding_for_records = true;
+                return Some(JournalStep::YieldForMoreRecords);
+            };
+            let group_position = ring.open_group_position();
+            if self.in_flight.waiting_group_position.replace(group_position) != Some(group_position)
+            {
+                return Some(JournalStep::WaitForProducers(FlushTimer { delay, group_position }));
+            }
         }
         if self.phase == JournalPhase::Closing {
             return None;
@@ -553,6 +565,12 @@ impl JournalState {
     pub(super) fn on_yield_for_records_ended(&mut self) {
         self.in_flight.yielding_for_records = false;
         if self.ring().should_close_group() {
+            self.ring().close_group();
+        }
+    }
+
+    pub(super) fn on_wait_for_producers_ended(&mut self, position: u64) {
+        if self.ring().open_group_position() == position {
             self.ring().close_group();
         }
     }

@@ -4,6 +4,17 @@
 //! Waiting merges two writes into one, but leaves the CPU idle during the write and the device idle
 //! during the wait. If one round of appends, one from each producer, takes longer than a write, it
 //! is faster to split the round into two groups, so that appends overlap with writes.
+//!
+//! On a fast device, a group waits only for the tasks that are ready. On a slow one, it also waits
+//! for producers on other threads and hosts, for at most the duration of a write.
+
+use std::time::Duration;
+
+/// If writes are faster than this, a remote producer takes about as long to append again as the
+/// write that waiting for it would save.
+const SLOW_WRITE_US_MIN: u64 = 250;
+/// The longest wait for producers, which may never append again.
+const WAIT_US_MAX: u64 = 2_000;
 
 #[derive(Default)]
 pub(super) struct AppendWriteOverlapEstimator {
@@ -13,6 +24,7 @@ pub(super) struct AppendWriteOverlapEstimator {
     mean_write_duration_us: f32,
     /// When the last batch was appended or the last write ended.
     last_append_or_write_us: u64,
+    last_write_end_us: u64,
     /// The number of records in the last durable group whose producers have not appended again yet.
     appends_expected_from_acked_producers: usize,
 }
@@ -36,6 +48,18 @@ impl AppendWriteOverlapEstimator {
         self.mean_write_duration_us += (took_us - self.mean_write_duration_us) / 8.0;
         (self.appends_expected_from_acked_producers, self.last_append_or_write_us) =
             (records, now_us);
+        self.last_write_end_us = now_us;
+    }
+
+    /// How much longer a group of `records` should wait for the acknowledged producers.
+    pub(super) fn time_to_wait(&self, records: usize) -> Option<Duration> {
+        let write_us = self.mean_write_duration_us as u64;
+        let waited_us = self.last_append_or_write_us.abs_diff(self.last_write_end_us);
+        let left_us = write_us.min(WAIT_US_MAX).saturating_sub(waited_us);
+        let is_worthwhile = records > 0
+            && self.appends_expected_from_acked_producers > 0
+            && write_us >= SLOW_WRITE_US_MIN;
+        (is_worthwhile && left_us > 0).then(|| Duration::from_micros(left_us))
     }
 
     /// Whether a group of `records` should be written immediately, overlapping with the remaining
@@ -76,6 +100,23 @@ mod tests {
                 overlap.should_write_now(*records)
             });
             assert_eq!(split, split_at, "{append_us} us per append");
+        }
+    }
+
+    #[test]
+    fn a_group_waits_for_absent_producers_only_on_a_slow_device_and_for_a_bounded_time() {
+        for (write_us, pause_us, wait_us) in
+            [(200, 0, None), (1_000, 300, Some(700)), (1_000, 1_000, None), (9_000, 0, Some(2_000))]
+        {
+            let mut overlap = AppendWriteOverlapEstimator {
+                mean_write_duration_us: write_us as f32,
+                ..Default::default()
+            };
+            overlap.record_write(2, 0, write_us);
+            overlap.record_append(write_us + pause_us);
+            assert_eq!(overlap.time_to_wait(1), wait_us.map(Duration::from_micros), "{write_us}");
+            overlap.record_append(write_us + pause_us);
+            assert_eq!(overlap.time_to_wait(2), None, "both producers have appended again");
         }
     }
 

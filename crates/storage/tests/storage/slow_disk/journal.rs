@@ -64,6 +64,18 @@ fn many_durable_producers_share_the_writes_of_a_slow_disk() {
 }
 
 #[test]
+fn a_few_durable_producers_all_share_each_write_of_a_slow_disk() {
+    let shard = TestShard::new(8, DISK_IOPS_PER_SHARD).with_automatic_journal();
+    for producer in 0..8 {
+        shard.spawn_producer(producer..producer + 1, 100, Ack::Durable, 10 * producer as u64);
+    }
+    shard.run_ms_and_measure_rates(1_000);
+    let (writes, bytes) = shard.run_ms_and_measure_rates(500);
+    let sends = bytes / batch(1, &[100]).len() as u64;
+    assert!(sends >= 7 * writes, "{sends} sends in {writes} writes");
+}
+
+#[test]
 fn a_partition_with_mixed_levels_stays_in_the_journal() {
     let shard = TestShard::new(1, DISK_IOPS_PER_SHARD).with_automatic_journal();
     shard.spawn_producer(0..1, 100, Ack::Durable, 2_000);
