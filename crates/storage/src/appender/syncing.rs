@@ -60,11 +60,12 @@ impl<D: Disk, A> Appender<D, A> {
             || (self.next_batch_awaits_sync() && self.written_end == self.appended_end);
         // A drain of several writes should be synced only once, after its last write.
         let splits_drain = is_early && self.is_last_batch_journaled();
-        !self.in_flight.syncing
-            // A seal syncs too, and so may an allocation. If two syncs overlap, one may report
-            // success although the other has failed and lost the data.
-            && self.roll != RollState::Sealing
-            && !(self.syncs_allocations() && self.in_flight.allocating)
+        // A seal syncs too, and so may an allocation. If two syncs overlap, one may report success
+        // although the other has failed and lost the data.
+        let is_any_sync_in_flight = self.in_flight.syncing
+            || self.roll == RollState::Sealing
+            || (self.syncs_allocations() && self.in_flight.allocating);
+        !is_any_sync_in_flight
             && !splits_drain
             && self.written_end.next_offset > self.durable_end.next_offset
             // The claim comes last, because the sync must follow it.
