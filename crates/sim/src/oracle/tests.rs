@@ -183,6 +183,20 @@ fn only_batches_affected_by_injected_damage_may_be_skipped_or_truncated() {
 }
 
 #[test]
+fn an_unreported_recovery_may_keep_a_torn_tail_but_no_written_batch_is_torn() {
+    let mut oracle = oracle_with_acked_appends([Ack::Written, Ack::Appended, Ack::Appended]);
+    let report = CorruptionReport { segment: 0, position: 0, resume_offset: Some(3) };
+    let is_allowed = |oracle: &Oracle, offset| {
+        oracle.check_corruption_report(From::Offset(offset), 0..=0, report).is_ok()
+    };
+    oracle.record_crash(Crash::Kill);
+    oracle.infer_damage_skipped_by_recovery(3, &[]);
+    assert!(!is_allowed(&oracle, 1), "no recovery has recorded damage");
+    oracle.infer_damage_skipped_by_recovery(3, &[0]);
+    assert_eq!([0, 1].map(|offset| is_allowed(&oracle, offset)), [false, true]);
+}
+
+#[test]
 fn a_poll_may_report_damage_that_a_concurrent_trim_deletes() {
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
     oracle.record_damage(1, 300..301);
