@@ -41,6 +41,16 @@ pub(crate) fn segment_offsets_and_lengths(world: &World, partition: usize) -> Ve
     logs.map(|(first, path)| (first, len(path) as u64)).collect()
 }
 
+/// The first offset of the last segment that holds a batch. Every segment before it is sealed.
+pub(crate) fn last_written_segment(world: &World, partition: usize) -> Option<u64> {
+    let is_written = |path: &PathBuf| {
+        let bytes = world.sim.disk().contents(path).unwrap_or_default();
+        bytes.iter().take(corelog_format::BATCH_HEADER_LEN).any(|byte| *byte != 0)
+    };
+    let logs = files_with_first_offsets(world, partition, FileKind::Log).into_iter();
+    logs.rev().find(|(_, path)| is_written(path)).map(|(first, _)| first)
+}
+
 /// Reports to the oracles which segments exist, and which bytes lost or misdirected writes have
 /// damaged.
 pub(crate) fn report_disk_state_to_oracles(world: &World) {

@@ -31,6 +31,8 @@ pub(crate) async fn trim_exactly(world: &World, partition: usize, offset: u64) {
     let known = oracle.borrow().observed_bounds();
     let is_first_request = oracle.borrow_mut().record_exact_trim_request(offset);
     world.log_event(&format!("p{partition} exact trim to {offset} begins"));
+    // A segment that is sealed only during the trim, as by a drain, is deleted in the background.
+    let sealed_end = file_damage::last_written_segment(world, partition).unwrap_or(0);
     let result = handle.delete_before(offset).await;
     world.log_event(&format!("p{partition} exact trim to {offset}: {result:?}"));
     if is_first_request && matches!(result, Ok(None) | Err(AdminOperationError::Busy)) {
@@ -46,7 +48,8 @@ pub(crate) async fn trim_exactly(world: &World, partition: usize, offset: u64) {
             world.record_coverage_if(offset > known.start, Probe::TrimmedExactly);
             world.record_coverage_if(offset > known.start && is_full, Probe::TrimmedOnFullDisk);
             world.record_coverage_if(trimmed.segments > 0, Probe::ExactTrimFreedSpace);
-            record(trimmed.start).and_then(|()| check_segments_removed(world, partition, offset))
+            record(trimmed.start)
+                .and_then(|()| check_segments_removed(world, partition, offset.min(sealed_end + 1)))
         }
         Ok(None) => {
             world.record_coverage(Probe::TrimBeyondEnd);
@@ -73,10 +76,9 @@ pub(crate) async fn trim_exactly(world: &World, partition: usize, offset: u64) {
 /// removal.
 fn check_segments_removed(world: &World, partition: usize, offset: u64) -> Result<(), String> {
     let segments = file_damage::segment_offsets_and_lengths(world, partition);
-    // The segment before an empty one may still be active.
-    let is_left = segments.get(1).is_some_and(|&(first, len)| first < offset && len > 0);
+    let is_left = segments.get(1).is_some_and(|&(first, _)| first < offset);
     if is_left && world.is_fault_free() {
-        return Err(format!("a trim to {offset} has left the segments {segments:?}"));
+        return Err(format!("a trim has left a segment that ends below {offset}: {segments:?}"));
     }
     Ok(())
 }
