@@ -149,6 +149,11 @@ impl UndamagedNodeFixture {
         node: &NodeUnderTest,
     ) -> (BrokerProcess, Client) {
         stop_when_ready(self.start_and_append(node).0);
+        if node.broker_flags.contains(&JOURNAL_FLAGS) {
+            // A clean stop removes the journal, so kill a broker to leave one in the snapshot.
+            let broker = node.start(&[]).unwrap();
+            broker.process.http().await_metric_value("corelog_journal_active", 1.0);
+        }
         self.earlier_snapshots.push(DirSnapshot::take(&node.root));
         self.start_and_append(node)
     }
