@@ -138,10 +138,8 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
                 // not change.
                 let file = self.segment_file(unsynced.segment).await?;
                 if !file.is_linked().await? {
-                    boxed(
-                        SegmentRewriter::new(dir, unsynced.segment, file).rewrite(&unsynced, len),
-                    )
-                    .await?;
+                    let rewriter = SegmentRewriter::new(dir, unsynced.segment, file);
+                    boxed(rewriter.rewrite(&unsynced, len, self.config)).await?;
                     self.report.rewritten_bytes +=
                         unsynced.positions.end - unsynced.positions.start;
                 }

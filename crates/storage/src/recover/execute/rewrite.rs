@@ -12,6 +12,7 @@ use corelog_format::segment_file_name;
 use corelog_io::task::boxed;
 use corelog_io::{BLOCK, File, IoError, IoOp, Platform, align_down, align_up};
 
+use crate::config::LogConfig;
 use crate::dir::{PartitionDir, write_padded};
 use crate::recover::survey::walk::UnsyncedBatches;
 use crate::resources::FileOf;
@@ -46,6 +47,7 @@ impl<'a, P: Platform> SegmentRewriter<'a, P> {
         mut self,
         unsynced: &UnsyncedBatches,
         len: u64,
+        config: &LogConfig,
     ) -> Result<(), IoError> {
         let expect =
             scan_expectation_for_offset(self.dir.location.partition_id, unsynced.first_offset);
@@ -69,6 +71,11 @@ impl<'a, P: Platform> SegmentRewriter<'a, P> {
             }
         }
         self.finish(len).await?;
+        // For this kind of topic, the next recovery takes an exact length as proof that the batches
+        // are durable.
+        if config.enforce_fsync {
+            self.file.sync().await?;
+        }
         // The file's length may not be durable either, and a sync persists it only if it has
         // changed since the last sync. So change it, and change it back.
         if unsynced.file_len == len {

@@ -76,6 +76,28 @@ fn a_full_disk_fails_the_open_instead_of_hiding_synced_batches() {
 }
 
 #[test]
+fn a_power_cut_while_recovery_rewrites_the_tail_is_not_reported_as_an_alteration() {
+    for seed in 0..60 {
+        let sim = Sim::new(seed);
+        let config = LogConfig { enforce_fsync: true, ..small_segment_config() };
+        let halt_at_sync = |nth| Fault::halt().of(IoOp::Sync).on(".log").from_nth(nth);
+        let log = sim.run(open(sim.platform(), config.clone()));
+        sim.run(append_and_flush(&log, &batch(1, &[100]), Ack::Durable));
+        sim.disk().inject(halt_at_sync(1));
+        append(&log, &batch(1, &[9_000]), Ack::Durable);
+        assert!(sim.run_until_halt(1 << 24, log.flush(Ack::Durable)).is_none());
+        sim.disk().process_kill(seed);
+        sim.disk().lift_all();
+        sim.disk().inject(halt_at_sync(1 + seed % 2));
+        let _ = sim.run_until_halt(1 << 24, try_open(sim.platform(), config.clone()));
+        sim.disk().power_cut(seed);
+        sim.disk().lift_all();
+        let (_, report) = sim.run(try_open(sim.platform(), config)).unwrap();
+        assert_eq!(report.altered, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn a_tail_that_a_full_disk_cannot_rewrite_is_synced_before_it_is_served() {
     for seed in 0..8 {
         let (sim, config) = (Sim::new(seed), small_segment_config());
