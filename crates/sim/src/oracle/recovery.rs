@@ -133,7 +133,8 @@ impl Oracle {
         if next < end && !self.damage_explains_gap(next, end) {
             return Err(format!("offsets {next} to {end} are missing"));
         }
-        if self.damage.has_any() {
+        // A read-only log need not serve its unsynced end, so the read may have stopped before that.
+        if self.damage.has_any() || end < self.end_offset_at_open {
             return Ok(());
         }
         // A batch that an exact trim hides may still be in its segment.

@@ -111,6 +111,17 @@ fn a_refused_batch_must_never_be_served() {
 }
 
 #[test]
+fn only_a_read_up_to_the_recovered_end_proves_that_a_batch_is_lost() {
+    for (recovered_end, may_appear) in [(0, false), (1, true)] {
+        let mut oracle = oracle_with_pending_appends([Ack::Durable; 3]);
+        oracle.record_crash(Crash::Kill);
+        (oracle.end_offset_at_open, oracle.append_calls_before_open) = (recovered_end, 3);
+        oracle.record_whole_log_read(0, 0).unwrap();
+        assert_eq!(oracle.record_stored_batch(0, 0, 10).is_ok(), may_appear);
+    }
+}
+
+#[test]
 fn polls_with_a_wrong_first_offset_or_end_are_rejected() {
     let served = |from, number: u64, may| {
         let mut oracle = oracle_with_acked_appends([Ack::Written; 3]);
