@@ -69,9 +69,9 @@ pub(super) fn open(
         let more = (partitions - created).min(PARTITIONS_PER_CREATE_REQUEST);
         client.catalog().add_partitions(stream.id, 0, more).wait()?;
     }
-    // With the journal, a partition's directory is created on first use. Do that now, so that it is
-    // not timed.
-    for partition in 0..partitions {
+    // With `journal(true)`, a partition's directory is created on first use. Do that now, so that it
+    // is not timed. Otherwise a flush would only make the next appends bypass the journal.
+    for partition in (0..partitions).filter(|_| workload.journal_bytes.is_some()) {
         client.flush_blocking(partition_id(partition), Ack::Written)?;
     }
     let ack = match class {
