@@ -385,12 +385,14 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
                     && oracle.borrow().known_end_offset() <= *offset => {}
             // A torn tail is reported as corruption if recovery could not read the bytes after it,
             // or the manifest with the durable mark. Recovery then cannot prove that truncating is
-            // safe.
+            // safe. A drain may also tear acknowledged batches, whose journaled copies must then be
+            // in the quarantine.
             OpenDamage::Corrupt { segment, position, .. }
                 if (has_unreadable_bytes_after(world, report, *segment, *position)
                     || world.injected_faults.borrow().has_errors_for_op(IoOp::Read)
                         && report.damage[0] == OpenDamage::Manifest)
-                    && oracle.borrow().may_be_torn(*segment, *position) =>
+                    && (oracle.borrow().may_be_torn(*segment, *position)
+                        || world.params.uses_journals && !report.quarantined.is_empty()) =>
             {
                 oracle.borrow_mut().record_damage(*segment, *position..u64::MAX);
             }

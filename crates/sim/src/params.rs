@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use corelog_io::BLOCK;
 use corelog_io::sim::Rng;
 use corelog_shard::{ClientLimits, ShardLimits};
 use corelog_storage::{LogConfig, Retention, SEGMENT_BYTES_MIN, SharedLimits};
@@ -123,9 +124,9 @@ impl Params {
         let shards = choose_one_of(rng, &[1, 1, 2]);
         // Each partition needs some buffers to make progress. The pool must have that much left
         // when every cache is full, because the simulated shards share one pool and cannot evict
-        // from each other's caches. Real shards have a pool each.
-        let min_pool_bytes =
-            count * (8 << 10) + if count > 1 { (shards + 1) * cache_bytes } else { 0 };
+        // from each other's caches, or use each other's reserved block. Real shards have a pool each.
+        let withheld_per_shard = BLOCK + if count > 1 { cache_bytes } else { 0 };
+        let min_pool_bytes = count * (8 << 10) + (shards + 1) * withheld_per_shard;
         let processes = rng.between(2, 4);
         let open_files = choose_one_of(rng, &[1, 2, 256]);
         Params {
@@ -201,8 +202,8 @@ impl Params {
             partition
         };
         params.partitions = (0..count).map(draw).collect();
-        let caches = (params.shards + 1) * params.limits.cache_bytes;
-        params.pool_bytes = params.pool_bytes.max(count * (8 << 10) + caches);
+        let withheld = (params.shards + 1) * (BLOCK + params.limits.cache_bytes);
+        params.pool_bytes = params.pool_bytes.max(count * (8 << 10) + withheld);
         params
     }
 
