@@ -43,13 +43,14 @@ impl JournalUse {
         })
     }
 
-    /// Returns the activity since `before`.
+    /// Returns the activity since `before`. If the journals have grown, laps are of their present size.
     #[must_use]
     pub fn since(self, before: JournalUse) -> JournalUse {
+        let written_bytes = self.written_bytes - before.written_bytes;
         JournalUse {
-            laps: self.laps - before.laps,
+            laps: written_bytes as f64 / self.capacity_bytes as f64,
             batches: self.batches - before.batches,
-            written_bytes: self.written_bytes - before.written_bytes,
+            written_bytes,
             drains: self.drains - before.drains,
             waits: self.waits - before.waits,
             ..self
@@ -68,5 +69,20 @@ impl JournalUse {
             waits: self.waits + other.waits,
             backlog_bytes: self.backlog_bytes.max(other.backlog_bytes),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_laps_of_a_journal_that_has_grown_are_of_its_present_size() {
+        let usage = |capacity_bytes, bytes_written| {
+            let mut stats = JournalStats::default();
+            (stats.capacity_bytes, stats.bytes_written) = (capacity_bytes, bytes_written);
+            JournalUse::of(&[stats]).unwrap()
+        };
+        assert_eq!(usage(8, 5).since(usage(2, 1)).laps, 0.5);
     }
 }
