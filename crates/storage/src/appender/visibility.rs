@@ -60,6 +60,17 @@ impl HiddenBatches {
         }
     }
 
+    /// Hides the offsets that `earlier` hid until they were durable, if they are still unsynced.
+    fn inherit(&mut self, earlier: &HiddenBatches, marks: Watermarks) {
+        let ranges = &earlier.until_durable;
+        for range in ranges.earlier.iter().chain([&ranges.last]) {
+            let unsynced = range.start.max(marks.durable())..range.end.min(marks.appended());
+            if !unsynced.is_empty() {
+                self.hide(unsynced, Ack::Durable, marks);
+            }
+        }
+    }
+
     fn first_offset(&self, marks: Watermarks) -> Option<u64> {
         let unwritten = self.until_written.first_from(marks.written());
         let unsynced = self.until_durable.first_from(marks.durable());
@@ -88,11 +99,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// Keeps hiding the batches that `earlier`, this partition's previous instance, hid until they
     /// were durable, if recovery has kept them without being able to sync them.
     pub(crate) fn inherit_hidden_batches(&mut self, earlier: &Self) {
-        let marks = self.watermarks();
-        let first = earlier.hidden_batches.until_durable.first_from(marks.durable());
-        if let Some(first) = first.filter(|first| *first < marks.appended()) {
-            self.hidden_batches.hide(first..marks.appended(), Ack::Durable, marks);
-        }
+        self.hidden_batches.inherit(&earlier.hidden_batches, self.watermarks());
     }
 }
 
@@ -116,6 +123,22 @@ mod tests {
         assert_eq!([first_offset(0, 0), first_offset(5, 1)], [Some(1); 2]);
         assert_eq!([first_offset(2, 2), first_offset(4, 2)], [Some(3), Some(4)]);
         assert_eq!(first_offset(5, 5), None);
+    }
+
+    #[test]
+    fn a_reopened_partition_hides_only_the_batches_that_requested_durability() {
+        let written_to_9 = |durable| {
+            let mut marks = Watermarks::new(0, durable);
+            marks.set_appended(9);
+            marks.set_written(9);
+            marks
+        };
+        let (mut earlier, mut reopened) = <(HiddenBatches, HiddenBatches)>::default();
+        earlier.hide(1..3, Ack::Durable, written_to_9(0));
+        earlier.hide(6..12, Ack::Durable, written_to_9(0));
+        reopened.inherit(&earlier, written_to_9(2));
+        let first_offsets = [2, 3, 9].map(|durable| reopened.first_offset(written_to_9(durable)));
+        assert_eq!(first_offsets, [Some(2), Some(6), None]);
     }
 
     #[test]
