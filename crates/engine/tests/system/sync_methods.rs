@@ -17,6 +17,9 @@ use crate::support::{
 /// If no sync method is configured, the engine measures each one to choose among them. This many
 /// appends are enough to complete those measurements.
 const APPENDS: u64 = 400;
+/// These appends are not counted. They create the partition's files, and pass the journal's first
+/// blocks, which are not zero-filled and therefore need a metadata update each.
+const WARM_UP_APPENDS: u64 = 64;
 const FLUSH_COUNT_IF_ONE_PER_APPEND: Range<u64> = APPENDS..APPENDS * 5 / 4;
 const FLUSH_COUNT_IF_AT_LEAST_ONE_PER_APPEND: Range<u64> = APPENDS..u64::MAX;
 
@@ -48,15 +51,17 @@ fn check_all_sync_methods(
             let engine = open();
             let client = engine.client();
             create_topic(&client, TopicConfig::default());
-            let [_, _, before] = disk.read_write_flush_counts();
             let append = |tag| {
                 let bytes = tagged_batch(tag, 1, 100);
                 let appended =
                     client.append_blocking(PARTITION, bytes.clone(), Ack::Durable).unwrap();
                 SentBatch { bytes, acknowledgement: appended }
             };
-            let sent: Vec<_> = (0..APPENDS).map(append).collect();
+            let mut sent: Vec<_> = (0..WARM_UP_APPENDS).map(append).collect();
+            let [_, _, before] = disk.read_write_flush_counts();
+            sent.extend((WARM_UP_APPENDS..WARM_UP_APPENDS + APPENDS).map(append));
             let flushed = disk.read_write_flush_counts()[2] - before;
+            println!("{flushed} flushes");
             crash(disk);
             drop((client, engine));
             disk.remount();
