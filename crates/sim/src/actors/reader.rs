@@ -125,6 +125,13 @@ pub(super) async fn poll(
     });
     let waited =
         long_poll.check_wait_duration(world, partition, &query, stored_offset, response, halfway);
+    // A recovery without the manifest forgets an exact start. If that happened during the poll, the
+    // bounds before and after it need not include the start at which it was served.
+    if long_poll.is_interrupted_by_close(world, partition)
+        && world.injected_faults.borrow().may_lose_manifests
+    {
+        return None;
+    }
     let summary = waited.and_then(|()| {
         let mut oracle = part.oracle.borrow_mut();
         let summary = oracle.check_poll(&request, response, after)?;
