@@ -9,28 +9,34 @@ use corelog::tier::{CatalogConflict, OnDivergence, take_over};
 use corelog::{Ack, BatchBuilder, Client, EngineBuilder, Message, TopicConfig, TopicUpdate};
 use corelog_testkit::wait::until;
 
-use super::{consumer_key, copy_path, run_with_bucket, run_without_bucket, try_take_over};
+use super::{
+    consumer_key, copy_path, run_with_bucket, run_without_bucket, tier_with_users_file,
+    try_take_over,
+};
 use crate::support::{
     Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
     wait_for_catalog_upload, wait_for_evicted_segments, wait_for_tier_status,
 };
 
-/// Returns a fixture whose directory `data` has six messages, and has reported that its catalog is
-/// older than the bucket's.
+/// Opens the directory `data` with a bucket that it evicts nothing to, for the duration of `work`.
+fn run_without_eviction(fixture: &Fixture, work: impl FnOnce(&Client)) {
+    let tier = tier_with_users_file(fixture).local_bytes(u64::MAX);
+    let (engine, client) = open_with_client(fixture.builder("data").tier(tier));
+    work(&client);
+    engine.close_blocking().unwrap();
+}
+
+/// Returns a fixture whose directory `data` has six messages on its disk, and has reported that its
+/// catalog is older than the bucket's.
 fn fixture_with_outdated_catalog() -> Fixture {
-    let fixture = Fixture::new();
-    run_with_bucket(&fixture, "data", |client| {
-        create_orders_topic(client, 1, 1 << 20);
-        append(client, PARTITION, 0..6, 1);
-        wait_for_catalog_upload(client);
-    });
+    let fixture = fixture_with_nothing_evicted();
     let older = fs::read(fixture.path("data/catalog.redb")).unwrap();
-    run_with_bucket(&fixture, "data", |client| {
+    run_without_eviction(&fixture, |client| {
         client.catalog().create_stream("later").wait().unwrap();
         wait_for_catalog_upload(client);
     });
     fs::write(fixture.path("data/catalog.redb"), older).unwrap();
-    run_with_bucket(&fixture, "data", |client| {
+    run_without_eviction(&fixture, |client| {
         wait_for_tier_status(client, "outdated", |it| it.is_outdated);
     });
     fixture
@@ -158,12 +164,11 @@ fn backup_accepts_append(fixture: &Fixture, builder: EngineBuilder, name: &str) 
 /// Returns a fixture whose directory `data` owns its bucket, and has six messages on its disk.
 fn fixture_with_nothing_evicted() -> Fixture {
     let fixture = Fixture::new();
-    let (engine, client) =
-        open_with_client(fixture.builder("data").tier(fixture.tier().local_bytes(u64::MAX)));
-    create_orders_topic(&client, 1, 1 << 20);
-    append(&client, PARTITION, 0..6, 1);
-    wait_for_catalog_upload(&client);
-    engine.close_blocking().unwrap();
+    run_without_eviction(&fixture, |client| {
+        create_orders_topic(client, 1, 1 << 20);
+        append(client, PARTITION, 0..6, 1);
+        wait_for_catalog_upload(client);
+    });
     fixture
 }
 
