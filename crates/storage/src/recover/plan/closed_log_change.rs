@@ -147,8 +147,12 @@ fn truncation_steps(
     segments: &[u64],
     bounds: ManifestBounds,
 ) -> Vec<RecoveryStep> {
-    let (end, mut steps) =
-        (bounds.durable_mark, vec![RecoveryStep::CreateEmptyFile(TRUNCATE_INTENT_FILE.to_owned())]);
+    let end = bounds.durable_mark;
+    // The intent is durable first, because only it explains a hole above the lowered mark.
+    let mut steps = vec![
+        RecoveryStep::CreateEmptyFile(TRUNCATE_INTENT_FILE.to_owned()),
+        RecoveryStep::SyncDirectory,
+    ];
     steps.extend(
         (!canary::is_active(Canary::HighMark)).then_some(RecoveryStep::CommitManifest(bounds)),
     );

@@ -5,6 +5,7 @@ use std::time::Duration;
 use corelog_io::sim::{Fault, errno};
 use corelog_io::{Clock, IoOp};
 
+use super::holes::extend_with_missing_offsets;
 use super::*;
 
 /// The process is killed before the truncation's sync, and again during the recovery that repeats
@@ -37,6 +38,27 @@ fn a_truncation_that_is_interrupted_twice_becomes_durable() {
         assert!(is_durable(), "seed {seed}");
     }
     assert!(unsynced > 0);
+}
+
+/// The segment after the hole does not continue the log, which would otherwise suggest a lost file.
+#[test]
+fn a_truncation_that_is_interrupted_before_a_hole_is_not_reported_as_an_altered_tail() {
+    let sim = Sim::new(1);
+    let log = sim.run(async {
+        let (log, _) = open_replica(&sim).await;
+        append_up_to(&log, 0, 4).await;
+        let log = extend_with_missing_offsets(&log, 0, 8).await;
+        append_up_to(&log, 0, 10).await;
+        log.close().await.unwrap();
+        open_replica(&sim).await.0
+    });
+    sim.disk().inject(Fault::halt().of(IoOp::Remove).on(".log"));
+    assert!(sim.run_until_halt(1 << 24, truncate_or_reset(&log, Cut::Truncate(4))).is_none());
+    for seed in 0..16 {
+        let sim = Sim::from_image(seed, &sim.disk().image_of_power_cut(seed));
+        let (log, report) = sim.run(open_replica(&sim));
+        assert_eq!((log.bounds().end, report.altered, report.damage), (4, None, vec![]), "{seed}");
+    }
 }
 
 /// The trim's failed directory sync included the new segment's entry, so a later sync by the roll
