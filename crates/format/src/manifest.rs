@@ -81,6 +81,13 @@ impl From<Manifest> for TieredManifest {
 }
 
 impl TieredManifest {
+    /// Whether `log_start` may have been taken from the local files when the manifest was rebuilt.
+    /// A bucket may then hold earlier messages, which only a visible start hides.
+    pub fn may_have_inferred_start(&self) -> bool {
+        self.log_start == self.local.first_offset
+            && (1..=self.local.adopted_end).contains(&self.log_start)
+    }
+
     /// Encodes the manifest as a slot: version 2 if the log begins before its local files,
     /// otherwise version 1.
     pub fn encode(&self) -> [u8; SLOT_LEN] {
@@ -105,7 +112,7 @@ pub struct PartitionManifest {
     pub tiered: TieredManifest,
     /// The messages below this offset are deleted, although a retained segment may still hold them.
     /// It may be inside a batch, and above the durable mark. A value up to `tiered.log_start` has no
-    /// effect, and is read back as 0.
+    /// effect, and is read back as 0, unless [`TieredManifest::may_have_inferred_start`].
     pub visible_start: u64,
 }
 
@@ -149,7 +156,9 @@ impl SlotRecord for PartitionManifest {
     }
 
     fn min_format_version(&self) -> u32 {
-        if self.visible_start > self.tiered.log_start {
+        let hidden_anyway =
+            if self.tiered.may_have_inferred_start() { 0 } else { self.tiered.log_start };
+        if self.visible_start > hidden_anyway {
             VISIBLE_START_VERSION
         } else if self.tiered.log_start < self.tiered.local.first_offset {
             TIERED_VERSION

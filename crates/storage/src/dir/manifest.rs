@@ -93,6 +93,23 @@ impl ManifestBounds {
         }
     }
 
+    fn to_manifest(self, sequence: u64, incarnation: u64) -> PartitionManifest {
+        let local = Manifest {
+            sequence,
+            incarnation,
+            first_offset: self.local_start_offset,
+            adopted_end: self.foreign_timestamps_end_offset,
+            mark: self.durable_mark,
+        };
+        let tiered = TieredManifest { local, log_start: self.start_offset };
+        PartitionManifest::new(tiered, self.visible_start_offset)
+    }
+
+    /// See [`TieredManifest::may_have_inferred_start`].
+    pub(crate) fn may_have_inferred_start(self) -> bool {
+        self.to_manifest(0, 0).tiered.may_have_inferred_start()
+    }
+
     fn first_visible_offset(self) -> u64 {
         self.start_offset.max(self.visible_start_offset)
     }
@@ -340,14 +357,8 @@ impl<P: Platform> PartitionDir<P> {
         bounds: ManifestBounds,
         how: Open,
     ) -> Result<(), IoError> {
-        let ManifestBounds {
-            start_offset: log_start,
-            visible_start_offset: visible_start,
-            local_start_offset: first_offset,
-            foreign_timestamps_end_offset: adopted_end,
-            durable_mark: mark,
-        } = bounds;
-        assert!(log_start <= first_offset, "only retained offsets are local");
+        let ManifestBounds { local_start_offset: first_offset, durable_mark: mark, .. } = bounds;
+        assert!(bounds.start_offset <= first_offset, "only retained offsets are local");
         assert!(first_offset <= mark.next_offset, "only durable offsets are trimmed or evicted");
         let (shared, path) = (&self.shared, self.path(MANIFEST_FILE));
         let file = match shared.open_file(&path, how).await {
@@ -358,15 +369,8 @@ impl<P: Platform> PartitionDir<P> {
             }
             opened => opened?,
         };
-        let local = Manifest {
-            sequence,
-            incarnation: self.location.incarnation,
-            first_offset,
-            adopted_end,
-            mark,
-        };
         let mut buf = shared.alloc_with_retry(SLOT_LEN, &path).await?;
-        let manifest = PartitionManifest::new(TieredManifest { local, log_start }, visible_start);
+        let manifest = bounds.to_manifest(sequence, self.location.incarnation);
         buf.as_mut().copy_from_slice(&manifest.encode());
         let (class, kind) = (IoClass::Metadata, IoKind::write(how.dsync));
         shared.write_at(class, kind, &file, buf.freeze(SLOT_LEN), slot.position()).await?;

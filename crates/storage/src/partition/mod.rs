@@ -327,8 +327,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         // the bucket may hold earlier segments.
         let is_start_unknown = shared.tier().is_some()
             && opened.dir_metadata.bucket_manifest_copy.is_none()
-            && start == local_start
-            && (1..=adopted_end).contains(&start);
+            && opened.manifest.bounds().may_have_inferred_start();
         let start = if is_start_unknown { 0 } else { start };
         let published = opened.dir_metadata.bucket_manifest_copy.as_ref();
         let visible_start = visible_start.max(published.map_or(0, |it| it.visible_start));

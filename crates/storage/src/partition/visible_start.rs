@@ -14,7 +14,7 @@
 use std::rc::Rc;
 
 use corelog_io::task::boxed;
-use corelog_io::{IoError, IoOp, Platform};
+use corelog_io::{IoError, Platform};
 
 use super::files::LogFiles;
 use super::trim::permit_unless_postponed;
@@ -84,14 +84,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let _permit = permit_unless_postponed(inner, reason)?.ok_or(TrimError::NotCurrent)?;
         let manifest = &mut manifest_lock.as_mut().ok_or(TrimError::Closed)?.manifest;
         let bounds = manifest.bounds();
-        if offset <= self.watermarks().start().max(bounds.visible_start_offset) {
+        // An inferred start does not hide what the bucket holds below it.
+        let start = if bounds.may_have_inferred_start() { 0 } else { self.watermarks().start() };
+        if offset <= start.max(bounds.visible_start_offset) {
             return Ok(());
-        }
-        // A rebuilt manifest begins at the local files, and cannot record a start below them.
-        if offset <= bounds.start_offset {
-            let why = "the start of the log is unknown until the bucket has been read; retry";
-            let dir = &inner.view.location.dir;
-            return Err(TrimError::Manifest(IoError::other(IoOp::Write, dir, why)));
         }
         let end = self.watermarks().durable().min(inner.view.visible_end_limit.get());
         if offset > end {

@@ -91,6 +91,35 @@ fn a_lost_start_comes_back_from_the_bucket_or_its_local_copy() {
 }
 
 #[test]
+fn a_trim_after_the_loss_of_the_manifests_survives_a_restart_before_the_bucket_is_read() {
+    // Below the local files, at the end of a local segment, and inside the next one.
+    for start in [5, 20, 25] {
+        let mut world = TestWorld::new();
+        world.sim.run(async {
+            world.start_with_evicted_segments(1).await.0.log.close().await.unwrap();
+        });
+        world.config.local_bytes = u64::MAX;
+        world.sim.run(async {
+            let node = world.start_node().await;
+            for _ in 0..2 {
+                append_and_flush(&node.log, &batch(1, &[1; 10]), Ack::Durable).await;
+                world.sleep_secs(10).await;
+            }
+            close_and_delete_files(&world, node, &[MANIFEST_FILE, MANIFEST_COPY_FILE]).await;
+            let node = world.start_node().await;
+            world.start_store_outage(Duration::ZERO);
+            node.log.delete_before(start).await.unwrap();
+            node.log.close().await.unwrap();
+            world.clear_store_faults();
+            let node = world.start_node().await;
+            assert_eq!(node.log.visible_watermarks().start(), start);
+            world.sleep_secs(60).await;
+            assert_visible_offsets(&node.log, start..30).await;
+        });
+    }
+}
+
+#[test]
 fn hidden_objects_that_only_the_bucket_lists_are_deleted_once_it_is_read() {
     let world = TestWorld::new();
     world.sim.run(async {
@@ -142,23 +171,6 @@ fn hidden_objects_are_deleted_as_soon_as_deletion_is_allowed() {
         node.ownership.restrictions.set_verified();
         world.sleep_secs(60).await;
         assert_eq!(world.object_count(), 2);
-    });
-}
-
-#[test]
-fn a_trim_of_evicted_messages_is_refused_while_the_start_of_the_log_is_unknown() {
-    let world = TestWorld::new();
-    world.sim.run(async {
-        let (node, _) = world.start_with_evicted_segments(2).await;
-        close_and_delete_files(&world, node, &[MANIFEST_FILE, MANIFEST_COPY_FILE]).await;
-        let node = world.start_node().await;
-        world.start_store_outage(Duration::ZERO);
-        let refused = node.log.delete_before(13).await;
-        assert!(matches!(refused, Err(TrimError::Manifest(_))), "{refused:?}");
-        world.clear_store_faults();
-        world.sleep_secs(60).await;
-        node.log.delete_before(13).await.unwrap();
-        assert_visible_offsets(&node.log, 13..20).await;
     });
 }
 
