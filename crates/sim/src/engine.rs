@@ -392,7 +392,9 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
                     || world.injected_faults.borrow().has_errors_for_op(IoOp::Read)
                         && report.damage[0] == OpenDamage::Manifest)
                     && (oracle.borrow().may_be_torn(*segment, *position)
-                        || world.params.uses_journals && !report.quarantined.is_empty()) =>
+                        || oracle.borrow().batch_at(*segment, *position).is_some_and(|torn| {
+                            has_quarantined_journal_copies_from(report, torn.start)
+                        })) =>
             {
                 oracle.borrow_mut().record_damage(*segment, *position..u64::MAX);
             }
@@ -408,6 +410,13 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
             )),
         }
     }
+}
+
+/// Whether recovery quarantined the journaled batches that begin at `offset`.
+fn has_quarantined_journal_copies_from(report: &OpenReport, offset: u64) -> bool {
+    let prefix = format!("{}.journal-", corelog_format::segment_file_name(offset));
+    let mut names = report.quarantined.iter().filter_map(|path| path.file_name()?.to_str());
+    names.any(|name| name.starts_with(&prefix))
 }
 
 /// Whether an injected read error hit bytes after this position, so that recovery truncated none of

@@ -122,11 +122,7 @@ impl Params {
         let write_bytes = choose_one_of(rng, &[4 << 10, 8 << 10, 64 << 10, 256 << 10, 1 << 20]);
         let cache_bytes = choose_one_of(rng, &[0, 8 << 10, 64 << 10, 1 << 20, 16 << 20]);
         let shards = choose_one_of(rng, &[1, 1, 2]);
-        // Each partition needs some buffers to make progress. The pool must have that much left
-        // when every cache is full, because the simulated shards share one pool and cannot evict
-        // from each other's caches, or use each other's reserved block. Real shards have a pool each.
-        let withheld_per_shard = BLOCK + if count > 1 { cache_bytes } else { 0 };
-        let min_pool_bytes = count * (8 << 10) + (shards + 1) * withheld_per_shard;
+        let min_pool_bytes = min_pool_bytes(count, shards, if count > 1 { cache_bytes } else { 0 });
         let processes = rng.between(2, 4);
         let open_files = choose_one_of(rng, &[1, 2, 256]);
         Params {
@@ -202,8 +198,8 @@ impl Params {
             partition
         };
         params.partitions = (0..count).map(draw).collect();
-        let withheld = (params.shards + 1) * (BLOCK + params.limits.cache_bytes);
-        params.pool_bytes = params.pool_bytes.max(count * (8 << 10) + withheld);
+        params.pool_bytes =
+            params.pool_bytes.max(min_pool_bytes(count, params.shards, params.limits.cache_bytes));
         params
     }
 
@@ -306,4 +302,11 @@ impl FaultParams {
             index_damage,
         }
     }
+}
+
+/// Each partition needs some buffers to make progress. The pool must have that much left when every
+/// cache is full, because the simulated shards share one pool and cannot evict from each other's
+/// caches, or use each other's reserved block. Real shards have a pool each.
+fn min_pool_bytes(partitions: usize, shards: usize, cache_bytes: usize) -> usize {
+    partitions * (8 << 10) + (shards + 1) * (BLOCK + cache_bytes)
 }

@@ -112,7 +112,7 @@ pub(super) async fn poll(
     // If the shard is busy or the partition was closed, the bounds are unknown and the response
     // cannot be checked.
     let marks_after = handle.watermarks().await?;
-    let after = handle.poll_bounds(world, partition, marks_after, true);
+    let mut after = handle.poll_bounds(world, partition, marks_after, true);
     if part.oracle.borrow().incarnation() != incarnation {
         return None;
     }
@@ -126,11 +126,14 @@ pub(super) async fn poll(
     let waited =
         long_poll.check_wait_duration(world, partition, &query, stored_offset, response, halfway);
     // A recovery without the manifest forgets an exact start. If that happened during the poll, the
-    // bounds before and after it need not include the start at which it was served.
+    // start at which it was served may be above the starts before and after it.
+    let served_from = response.first_offset.unwrap_or(response.next_offset);
     if long_poll.is_interrupted_by_close(world, partition)
         && world.injected_faults.borrow().may_lose_manifests
+        && served_from > after.start
+        && part.oracle.borrow().may_have_been_trimmed(served_from - 1)
     {
-        return None;
+        after.start = served_from;
     }
     let summary = waited.and_then(|()| {
         let mut oracle = part.oracle.borrow_mut();

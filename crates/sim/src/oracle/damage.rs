@@ -223,9 +223,13 @@ impl Oracle {
     /// Whether a write may have been torn at `position` of a segment. That is impossible within a
     /// batch that must survive a crash.
     pub(crate) fn may_be_torn(&self, segment: u64, position: u64) -> bool {
+        self.batch_at(segment, position).is_none_or(|it| it.end > self.end_offset_surviving_kill)
+    }
+
+    /// Returns the offsets of the known batch at `position` of a segment.
+    pub(crate) fn batch_at(&self, segment: u64, position: u64) -> Option<Range<u64>> {
         let mut known = self.batch_offsets_and_byte_ranges(segment);
-        let touched = known.find(|(_, _, bytes)| bytes.end > position);
-        touched.is_none_or(|(_, end, _)| end > self.end_offset_surviving_kill)
+        known.find(|(_, _, bytes)| bytes.end > position).map(|(base, end, _)| base..end)
     }
 
     /// Returns the base offset, end offset and byte range of each known batch of a segment, up to

@@ -77,6 +77,10 @@ impl World {
     /// finished all its work (`had_finished_background_work`), because without the manifest
     /// recovery cannot distinguish a torn tail from damage.
     pub(super) fn inject_damage(&self, rng: &mut Rng, had_finished_background_work: bool) {
+        // A rebuilt manifest may list fewer segments, whose local files are then the only copy.
+        if self.damage.borrow().bucket_manifest_replacement.is_some() {
+            self.wait_for_delayed_writes();
+        }
         let segments = self.published_manifest.borrow().segments.clone();
         if self.is_restoring.get() || segments.is_empty() {
             return;
@@ -152,10 +156,13 @@ impl World {
         damaged.insert(segment.base);
     }
 
-    fn damage_remote_manifest(&self, rng: &mut Rng) {
-        // Wait for delayed writes first. Otherwise a former owner's conditional write could match
-        // the replaced manifest and succeed.
+    fn wait_for_delayed_writes(&self) {
         self.sim.run(self.sim.clock().sleep(Duration::from_secs(30)));
+    }
+
+    fn damage_remote_manifest(&self, rng: &mut Rng) {
+        // A former owner's conditional write could otherwise match the replaced manifest.
+        self.wait_for_delayed_writes();
         let (key, bytes) = (manifest_key(INCARNATION), self.published_manifest.borrow().encode());
         self.replace_object(&key, self.roll_back_or_damage_manifest(&bytes, rng));
         self.damage.borrow_mut().bucket_manifest_replacement = Some(self.read_object(&key));

@@ -64,7 +64,7 @@ fn check_bucket_invariants(
     if now.start < before.start || (has_shrunk && damage.bucket_manifest_replacement.is_none()) {
         return Err(format!("the manifest went back from {before:?} to {now:?}"));
     }
-    let mut next = now.start;
+    let (mut next, mut damaged_base) = (now.start, None);
     for segment in &now.segments {
         let [log, index] =
             [FileKind::Log, FileKind::Index].map(|kind| segment.key(INCARNATION, kind));
@@ -73,12 +73,23 @@ fn check_bucket_invariants(
             || has_log
                 && (objects.contains_key(&index)
                     || damage.segments_with_damaged_index_object.contains(&segment.base));
-        if !is_whole || segment.is_damaged || segment.base != next {
+        // A manifest that is rebuilt from the objects omits a damaged one, or lists all or part of it
+        // as damaged, if the segment was trimmed locally and cannot be uploaded again.
+        let is_trimmed_damage = |base: u64, end: u64| {
+            damage.segments_with_damaged_log_object.contains(&base)
+                && end <= now.first_visible_offset()
+        };
+        let is_gap_explained =
+            next < segment.base && is_trimmed_damage(damaged_base.unwrap_or(next), segment.base);
+        if !is_whole
+            || (segment.is_damaged && !is_trimmed_damage(segment.base, segment.end))
+            || (segment.base != next && !is_gap_explained)
+        {
             return Err(format!(
                 "after offset {next}, the manifest lists a bad segment: {segment:?}"
             ));
         }
-        next = segment.end;
+        (next, damaged_base) = (segment.end, segment.is_damaged.then_some(segment.base));
     }
     Ok(())
 }
