@@ -26,6 +26,10 @@ pub struct JournalUse {
     pub backlog_bytes: u64,
 }
 
+fn laps(written_bytes: u64, capacity_bytes: u64) -> f64 {
+    written_bytes as f64 / capacity_bytes as f64
+}
+
 impl JournalUse {
     /// Sums the journals' activity since their creation. Returns `None` if no journal has a file.
     pub fn of(journals: &[JournalStats]) -> Option<JournalUse> {
@@ -34,7 +38,7 @@ impl JournalUse {
         let written_bytes = sum(|journal| journal.bytes_written);
         (capacity_bytes > 0).then(|| JournalUse {
             capacity_bytes,
-            laps: written_bytes as f64 / capacity_bytes as f64,
+            laps: laps(written_bytes, capacity_bytes),
             batches: sum(|journal| journal.batches),
             written_bytes,
             drains: sum(|journal| journal.drains),
@@ -48,7 +52,7 @@ impl JournalUse {
     pub fn since(self, before: JournalUse) -> JournalUse {
         let written_bytes = self.written_bytes - before.written_bytes;
         JournalUse {
-            laps: written_bytes as f64 / self.capacity_bytes as f64,
+            laps: laps(written_bytes, self.capacity_bytes),
             batches: self.batches - before.batches,
             written_bytes,
             drains: self.drains - before.drains,

@@ -61,7 +61,6 @@ fn check_all_sync_methods(
             let [_, _, before] = disk.read_write_flush_counts();
             sent.extend((WARM_UP_APPENDS..WARM_UP_APPENDS + APPENDS).map(append));
             let flushed = disk.read_write_flush_counts()[2] - before;
-            println!("{flushed} flushes");
             crash(disk);
             drop((client, engine));
             disk.remount();
