@@ -275,7 +275,8 @@ impl<P: Platform> PartitionDir<P> {
     }
 
     /// Advances the stored mark over batches that were synced. The stored mark may lag after an
-    /// error, or after a power cut if its write is not synced.
+    /// error, or after a power cut if its write is not synced. A move to another segment is always
+    /// synced, because the segments before the mark's count as immutable.
     pub(crate) async fn advance_durable_mark(
         &self,
         manifest: &mut ManifestState,
@@ -283,14 +284,15 @@ impl<P: Platform> PartitionDir<P> {
         durability: Durability,
     ) -> Result<(), IoError> {
         boxed(self.make_manifest_slots_consistent(manifest)).await?;
+        let dsync = durability.is_synced() || mark.segment != manifest.bounds.durable_mark.segment;
         self.write_next_slot(
             manifest,
             ManifestBounds { durable_mark: mark, ..manifest.bounds },
-            Open { dsync: durability.is_synced(), ..OPEN_FOR_SLOT_WRITE },
+            Open { dsync, ..OPEN_FOR_SLOT_WRITE },
         )
         .await?;
         (manifest.bounds.durable_mark, manifest.is_older_slot_stale) = (mark, true);
-        manifest.is_last_mark_write_durable = durability.is_synced();
+        manifest.is_last_mark_write_durable = dsync;
         Ok(())
     }
 
@@ -375,5 +377,36 @@ impl<P: Platform> PartitionDir<P> {
         let (class, kind) = (IoClass::Metadata, IoKind::write(how.dsync));
         shared.write_at(class, kind, &file, buf.freeze(SLOT_LEN), slot.position()).await?;
         file.close().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::rc::Rc;
+
+    use corelog_io::sim::Sim;
+
+    use super::*;
+    use crate::{Place, Shared, SharedLimits};
+
+    #[test]
+    fn only_a_mark_that_moves_to_another_segment_is_synced_without_a_request() {
+        let sim = Sim::new(1);
+        let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+        let place = Place { root: "/".into(), dir: "/".into(), partition_id: 0, incarnation: 1 };
+        let dir = PartitionDir::new(shared, Rc::new(place));
+        let first = empty_segment_mark(0, 0);
+        let (within, next) =
+            (Mark { position: 400, next_offset: 1, ..first }, empty_segment_mark(1, 0));
+        sim.run(async {
+            let mut manifest = ManifestState::new(ManifestBounds::empty(first));
+            dir.commit_manifest(&mut manifest, ManifestBounds::empty(first)).await.unwrap();
+            for (mark, durable) in [(within, first), (next, next)] {
+                dir.advance_durable_mark(&mut manifest, mark, Durability::Unsynced).await.unwrap();
+                let slots = sim.disk().durable_contents(dir.path(MANIFEST_FILE)).unwrap();
+                let (a, b) = slots.split_at(SLOT_LEN);
+                assert_eq!(Manifest::pick(a, b).unwrap().unwrap().0.mark, durable);
+            }
+        });
     }
 }
