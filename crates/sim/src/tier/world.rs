@@ -61,7 +61,11 @@ fn check_bucket_invariants(
     // local segments that it listed are then uploaded again.
     let has_shrunk =
         now.end() < before.end() || now.first_visible_offset() < before.first_visible_offset();
-    if now.start < before.start || (has_shrunk && damage.bucket_manifest_replacement.is_none()) {
+    // Trimmed segments may then be listed again too, as long as their messages stay hidden.
+    let has_moved_back = has_shrunk || now.start < before.start;
+    if now.first_visible_offset() < before.start
+        || (has_moved_back && damage.bucket_manifest_replacement.is_none())
+    {
         return Err(format!("the manifest went back from {before:?} to {now:?}"));
     }
     let (mut next, mut damaged_base) = (now.start, None);
