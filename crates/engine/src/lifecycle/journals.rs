@@ -269,7 +269,10 @@ impl Journals {
     ) -> BTreeMap<u64, Replay> {
         let path = self.journal_file_path(number);
         if recovered.is_absent && number < model.journal_file_count() {
-            let why = io::Error::other("the journal is missing or empty");
+            let why = io::Error::other(match file_version(&path) {
+                Some(_) => "the journal's head is zeroed",
+                None => "the journal is missing or empty",
+            });
             recovered.loss = Some(Arc::new(IoError::new(IoOp::Read, &path, why)));
         }
         if recovered.damaged_batches > 0 || recovered.loss.is_some() {

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use corelog_format::tier::SAVED_CATALOG_FILE;
 use corelog_format::{
-    ConsumerKind, Identifier, OFFSET_ENTRIES_MAX, OffsetFile, OffsetTable, names,
+    ConsumerKind, Identifier, JournalHead, OFFSET_ENTRIES_MAX, OffsetFile, OffsetTable, SLOT_LEN,
+    journal_file_name, names,
 };
 use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
@@ -93,8 +94,7 @@ pub fn rebuild_catalog(
     chown_to_owner(&dir.lock_path())?;
     let DirectoryScan { found, groups } = scan_partitions(&dir).map_err(OpenError::Directory)?;
     let (catalog, draft) = (dir.catalog_path(), dir.root().join(names::CATALOG_REBUILD_FILE));
-    let journals = super::journals::journal_numbers_on_disk(&dir).map_err(OpenError::Directory)?;
-    let journals = journals.last().map(|last| last.saturating_add(1).min(u16::MAX.into()));
+    let journals = JournalFiles::find(&dir).map_err(OpenError::Directory)?;
     // An engine with allocated journals creates a partition's directory on first use, and keeps the
     // journals' directory after a close.
     let missing_dirs = if dir.journal_dir().is_dir() { MissingDirs::Any } else { MissingDirs::Few };
@@ -248,12 +248,42 @@ fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
     Ok(DirectoryScan { found, groups })
 }
 
+/// What the remaining journal files show about how many were created.
+#[derive(Clone, Copy)]
+struct JournalFiles {
+    highest_number: u32,
+    /// The shard count in their heads, if any is readable.
+    shards: Option<u32>,
+}
+
+impl JournalFiles {
+    /// Returns `None` if there are no journal files.
+    fn find(dir: &DataDir) -> Result<Option<JournalFiles>, IoError> {
+        let numbers = super::journals::journal_numbers_on_disk(dir)?;
+        let shards_in_head = |number: &u32| {
+            let path = dir.journal_dir().join(journal_file_name(*number));
+            let slots = read_file_prefix(&path, 2 * SLOT_LEN).ok()?;
+            let (a, b) = slots.split_at_checked(SLOT_LEN)?;
+            Some(JournalHead::pick(a, b).ok()??.0.shards)
+        };
+        let shards = numbers.iter().filter_map(shards_in_head).max();
+        Ok(numbers.last().map(|&highest_number| JournalFiles { highest_number, shards }))
+    }
+
+    /// The number of journals including the lost ones, which the next startup must report. The
+    /// heads take precedence over the count in the catalog, which may be outdated.
+    fn count(self, recorded: u32) -> u32 {
+        let created = self.shards.unwrap_or(recorded);
+        created.max(self.highest_number.saturating_add(1)).min(u16::MAX.into())
+    }
+}
+
 fn add_directories_to_catalog(
     writer: &CatalogWriter,
     found: &[(PartitionId, PartitionDirContents)],
     groups: &BTreeSet<GroupId>,
     options: &TopicOptions,
-    journals: Option<u32>,
+    journals: Option<JournalFiles>,
     missing_dirs: MissingDirs,
 ) -> Result<Vec<AdoptedTopic>, CatalogError> {
     let apply = |plan: ChangePlan| match writer.commit_change(|_| Ok(((), plan))) {
@@ -264,7 +294,8 @@ fn add_directories_to_catalog(
     writer.reserve_ids_of_unlisted_dirs(found);
     let Adoption { changed_topics: mut topics, plan } =
         writer.model().plan_adopting_unlisted_dirs(found, options, missing_dirs)?;
-    apply(plan.with_journal_file_count(journals))?;
+    let recorded_journals = writer.model().journal_file_count();
+    apply(plan.with_journal_file_count(journals.map(|files| files.count(recorded_journals))))?;
     let is_listed = |group: &&GroupId| writer.model().roster(**group).is_some();
     let unlisted: Vec<_> = groups.iter().filter(|group| !is_listed(group)).collect();
     let plan = writer.model().plan_recording_created_dirs_and_unlisted_groups(Some(0), groups);

@@ -420,6 +420,26 @@ fn journaled_batches_are_replayed_after_the_catalog_is_rebuilt() {
 }
 
 #[test]
+fn a_rebuild_of_the_catalog_does_not_hide_a_lost_journal() {
+    for (is_catalog_lost, is_other_journal_emptied) in
+        [(false, false), (true, false), (false, true)]
+    {
+        let name = format!("journal_lost_rebuild_{is_catalog_lost}_{is_other_journal_emptied}");
+        let (dir, _) = crash_image_with_journaled_batches(&name);
+        fs::remove_file(dir.join("journal/1.journal")).unwrap();
+        if is_catalog_lost {
+            fs::remove_file(dir.join("catalog.redb")).unwrap();
+        }
+        if is_other_journal_emptied {
+            fs::write(dir.join("journal/0.journal"), []).unwrap();
+        }
+        rebuild_catalog(&dir, TopicConfig::default()).unwrap();
+        let (_engine, client) = open_engine(journaled_builder(&dir, 2));
+        assert_read_only(&client, &partitions_by_shard().1);
+    }
+}
+
+#[test]
 fn a_backup_holds_journaled_batches_and_opens_without_a_journal() {
     let (dir, mut ledger) = (fresh_dir("journal_backup").join("data"), AckedBatches::default());
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 2), 5);
