@@ -131,8 +131,8 @@ fn run_rebuild_catalog(data: &Path, config: TopicConfig) -> Result<(), Box<dyn s
     }
     if !rebuilt.topics.is_empty() && data.join(JOURNAL_DIR).is_dir() {
         println!(
-            "With the journal, a partition that was never used has no directory and cannot be \
-             found. Check the topics and their partition counts: routing by key depends on them."
+            "With --journal true, a partition that was never used has no directory and cannot \
+             be found. Check the topics and their partition counts: routing by key depends on them."
         );
     }
     if rebuilt.is_from_bucket {
