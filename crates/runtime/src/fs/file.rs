@@ -104,13 +104,7 @@ impl RealFile {
 
     fn begin_read(&self) -> io::Result<FileOpGuard> {
         self.file.len_at_open.set(None);
-        let file = Rc::clone(&self.file);
-        let (file_guard, shard_guard) = (file.in_flight.begin(), file.shard_io.begin_operation()?);
-        Ok(FileOpGuard {
-            file,
-            _file_in_flight_guard: file_guard,
-            _shard_in_flight_guard: shard_guard,
-        })
+        FileOpGuard::begin(Rc::clone(&self.file))
     }
 
     fn error(&self, op: IoOp, source: io::Error) -> IoError {
@@ -366,13 +360,7 @@ impl File for RealFile {
         if let Some(len) = self.file.len_at_open.take() {
             return Ok(len);
         }
-        // Use fstat on the descriptor. glommio would query the path, which may refer to another
-        // file by now.
-        self.run_on_file_thread(IoOp::SetLen, move |fd| {
-            let stat = rustix::fs::fstat(fd)?;
-            u64::try_from(stat.st_size).map_err(io::Error::other)
-        })
-        .await
+        self.run_on_file_thread(IoOp::SetLen, len_by_fstat).await
     }
 
     async fn close(self) -> Result<(), IoError> {
@@ -396,7 +384,21 @@ fn check_block_alignment(at: u64, len: usize) -> io::Result<()> {
     Ok(())
 }
 
+/// Uses the descriptor. glommio would query the path, which may refer to another file by now.
+fn len_by_fstat(fd: BorrowedFd<'_>) -> io::Result<u64> {
+    u64::try_from(rustix::fs::fstat(fd)?.st_size).map_err(io::Error::other)
+}
+
 impl FileOpGuard {
+    fn begin(file: Rc<OpenFile>) -> io::Result<FileOpGuard> {
+        let (file_guard, shard_guard) = (file.in_flight.begin(), file.shard_io.begin_operation()?);
+        Ok(FileOpGuard {
+            file,
+            _file_in_flight_guard: file_guard,
+            _shard_in_flight_guard: shard_guard,
+        })
+    }
+
     /// Starts timing the operation, until the returned guard is dropped.
     fn start_timing(&self, op: IoOp, position: Option<u64>) -> ObservedOperation {
         self.file.shard_io.start_timing(op, &self.file.path, position)
@@ -413,7 +415,11 @@ impl FileOpGuard {
 
     async fn read(&self, at: u64, len: usize, charge: BudgetCharge) -> io::Result<RealBytes> {
         let once = async |at, len| self.handle().read(at, len).await;
-        Ok(match read_all(at, len, self.file.len_if_unmodified.get(), once).await? {
+        let current_len = async || {
+            let op_guard = FileOpGuard::begin(Rc::clone(&self.file))?;
+            boxed(fd::run_on_file_thread_with_fd(op_guard, len_by_fstat)).await
+        };
+        Ok(match read_all(at, len, self.file.len_if_unmodified.get(), current_len, once).await? {
             FullReadData::FromOneCall(piece) => {
                 self.shard_io().buffer_allocator.wrap_read_data(piece, charge)
             }

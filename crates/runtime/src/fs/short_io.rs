@@ -24,15 +24,19 @@ pub(crate) enum FullReadData<R> {
 /// has ended. Otherwise a short read could be mistaken for the end of a log, and recovery would
 /// truncate the data after it. If `file_len` is known, a read that ends exactly there needs no
 /// further call.
+///
+/// An empty result proves nothing until `current_len` confirms it. A polled io_uring, which glommio
+/// uses, can report 0 bytes for a read that crosses the end of the file, as seen on Linux 6.1.
 pub(crate) async fn read_all<R: AsRef<[u8]>>(
     at: u64,
     len: usize,
     file_len: Option<u64>,
+    current_len: impl AsyncFn() -> io::Result<u64>,
     once: impl AsyncFn(u64, usize) -> io::Result<R>,
 ) -> io::Result<FullReadData<R>> {
     let first = read_with_retries(&once, at, len).await?;
-    let mut joined = Vec::new();
-    // Each pass adds at least one byte, so `len` bounds the loop.
+    let (mut joined, mut false_ends) = (Vec::new(), 0);
+    // Each pass adds at least one byte or counts a false end, so the loop is bounded.
     loop {
         let done = joined.len().max(first.as_ref().len());
         if done >= len || file_len == Some(at + done as u64) {
@@ -40,6 +44,14 @@ pub(crate) async fn read_all<R: AsRef<[u8]>>(
         }
         let from = done / BLOCK * BLOCK;
         let more = read_with_retries(&once, at + from as u64, len - from).await?;
+        if more.as_ref().is_empty() && current_len().await? > at + done as u64 {
+            false_ends += 1;
+            if false_ends == IO_ATTEMPTS_MAX {
+                let text = "reads return nothing before the end of the file";
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
+            }
+            continue;
+        }
         let Some(new) = more.as_ref().get(done - from..).filter(|new| !new.is_empty()) else {
             break;
         };
@@ -148,7 +160,8 @@ mod tests {
             let to = (from + len.min(limit.unwrap_or(len))).min(size);
             Ok(file[from..to].to_vec())
         };
-        let whole = poll_to_ready(read_all(0, len, known, once)).expect("it reads");
+        let whole = poll_to_ready(read_all(0, len, known, async || Ok(size as u64), once))
+            .expect("it reads");
         (calls.take(), whole)
     }
 
@@ -251,6 +264,20 @@ mod tests {
     }
 
     #[test]
+    fn empty_reads_are_not_mistaken_for_the_end_of_the_file() {
+        let read = |empty_reads: usize| {
+            let calls = RefCell::new(0);
+            let once = async |_, _| {
+                *calls.borrow_mut() += 1;
+                Ok(if *calls.borrow() > empty_reads { file_contents(619) } else { Vec::new() })
+            };
+            poll_to_ready(read_all(0, BLOCK_LEN, Some(619), async || Ok(619), once))
+        };
+        assert_eq!(read(3).expect("it reads"), FullReadData::Concatenated(file_contents(619)));
+        assert_eq!(read(usize::MAX).expect_err("bounded").kind(), io::ErrorKind::UnexpectedEof);
+    }
+
+    #[test]
     fn a_known_file_length_saves_the_read_that_confirms_eof() {
         let (size, known) = (2 * BLOCK_LEN + 7, Some(2 * BLOCK_LEN as u64 + 7));
         assert_eq!(
@@ -324,11 +351,12 @@ mod tests {
         assert_eq!(from.len(), IO_ATTEMPTS_MAX);
         assert_eq!(result.expect_err("too slow").kind(), io::ErrorKind::WriteZero);
         let once = async |_, _| Err::<Vec<u8>, _>(error_from_errno(libc::EIO));
-        let error =
-            poll_to_ready(read_all(0, BLOCK_LEN, None, once)).expect_err("an error ends it");
+        let error = poll_to_ready(read_all(0, BLOCK_LEN, None, async || Ok(0), once))
+            .expect_err("an error ends it");
         assert_eq!(error.raw_os_error(), Some(libc::EIO));
         let once = async |_, _| Err::<Vec<u8>, _>(error_from_errno(libc::EINTR));
-        let error = poll_to_ready(read_all(0, BLOCK_LEN, None, once)).expect_err("interrupted");
+        let error = poll_to_ready(read_all(0, BLOCK_LEN, None, async || Ok(0), once))
+            .expect_err("interrupted");
         assert_eq!(error.raw_os_error(), Some(libc::EINTR));
     }
 }
