@@ -30,7 +30,7 @@ pub fn set_for_process(runtime: Option<Runtime>) {
 pub fn chosen() -> Runtime {
     *CHOSEN_RUNTIME.get_or_init(|| match std::env::var(RUNTIME_ENV_VAR) {
         Ok(word) => word.parse().unwrap_or_else(|error| panic!("{RUNTIME_ENV_VAR}: {error}")),
-        Err(_) => Runtime::default(),
+        Err(_) => Runtime::best_available(),
     })
 }
 
