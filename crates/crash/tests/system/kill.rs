@@ -58,8 +58,8 @@ fn acknowledged_appends_survive_kills_on_two_shards() {
 }
 
 #[test]
-fn acknowledged_appends_survive_kills_on_the_ring_runtime() {
-    check_kill_campaign("ring", 3_000, &["--shards=2", "--runtime=ring"]);
+fn acknowledged_appends_survive_kills_on_glommio() {
+    check_kill_campaign("glommio", 3_000, &["--shards=2", "--runtime=glommio"]);
 }
 
 #[test]

@@ -57,13 +57,13 @@ fn check_bit_rot_campaign(ending: WriterExit, name: &str) {
 
 /// Runs the program instead of the library, because a process can only use one runtime.
 #[test]
-fn corruption_is_reported_and_intact_data_is_served_on_the_ring_runtime() {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rot").join("ring");
+fn corruption_is_reported_and_intact_data_is_served_on_glommio() {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rot").join("glommio");
     let _ = std::fs::remove_dir_all(&dir);
     let output = Command::new(env!("CARGO_BIN_EXE_corelog-rot"))
         .arg("--dir")
         .arg(&dir)
-        .args(["--rounds=6", "--runtime=ring"])
+        .args(["--rounds=6", "--runtime=glommio"])
         .output()
         .expect("the program starts");
     let stdout = String::from_utf8_lossy(&output.stdout);
