@@ -191,7 +191,8 @@ fn assert_read_only(client: &Client, ids: &[PartitionId]) {
             "{error}"
         );
         let text = error.to_string();
-        assert!(text.contains("0.journal") && text.contains("corelog-broker losses"), "{text}");
+        let journal = format!("{}.journal", id.owner(2));
+        assert!(text.contains(&journal) && text.contains("corelog-broker losses"), "{text}");
         assert!(poll_to_end(client, *id, 0, 1 << 20).is_empty());
     }
 }
