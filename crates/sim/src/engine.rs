@@ -323,6 +323,7 @@ impl Engine {
             },
         };
         world.log_event(&format!("p{partition} close after {calls} calls: {result:?}"));
+        part.oracle.borrow_mut().record_end_of_close();
         if result.is_ok() {
             part.oracle.borrow_mut().record_close(calls);
         }

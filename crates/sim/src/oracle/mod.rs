@@ -96,6 +96,9 @@ pub(crate) struct Oracle {
     /// The log's end when it was last opened. Later appends get offsets from here on.
     end_offset_at_open: u64,
     append_calls_before_open: usize,
+    /// Known earlier than `append_calls_before_open`, because a poll's response can overtake the
+    /// result of the open that follows a close.
+    append_calls_before_close: usize,
     /// The highest batch timestamp that was ever seen.
     highest_timestamp: u64,
     highest_timestamp_at_open: u64,
@@ -129,6 +132,7 @@ impl Oracle {
             flushed_appends_by_ack_level: [0; 2],
             end_offset_at_open: 0,
             append_calls_before_open: 0,
+            append_calls_before_close: 0,
             highest_timestamp: 0,
             highest_timestamp_at_open: 0,
             damage: damage::KnownDamage::default(),

@@ -6,6 +6,11 @@ use corelog_storage::{Ack, Watermarks};
 use super::{BatchState, Oracle, Violation};
 
 impl Oracle {
+    /// Records that a close has ended, with any result. Later polls read a recovered log.
+    pub(crate) fn record_end_of_close(&mut self) {
+        self.append_calls_before_close = self.append_call_count;
+    }
+
     /// The end of the written batches that polls had to see when the log had `marks`.
     pub(crate) fn required_visible_end(&self, marks: Watermarks) -> u64 {
         let has_unplaced_durable_append = self.sent.iter().any(|sent| {
@@ -41,7 +46,8 @@ impl Oracle {
                 Ack::Durable => true,
             };
             // No file records the level, so recovery that cannot sync serves every valid batch.
-            if is_early && sent.append_call_index >= self.append_calls_before_open {
+            let recovered_calls = self.append_calls_before_open.max(self.append_calls_before_close);
+            if is_early && sent.append_call_index >= recovered_calls {
                 return Err(format!(
                     "served up to {served_end}, but the batch at {base} is not yet {:?}: {marks:?}",
                     sent.ack
