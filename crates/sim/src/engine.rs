@@ -4,6 +4,8 @@ use std::cell::Cell;
 use std::path::PathBuf;
 use std::rc::Rc;
 
+use corelog_format::names::QuarantineEntry;
+use corelog_format::segment_file_name;
 use corelog_io::{Clock, IoOp, Platform, Spawn, align_down};
 use corelog_shard::{Client, CopyOut, PartitionId, Shard, ShardContext, Shards};
 use corelog_storage::{OpenDamage, OpenReport, Place, Shared};
@@ -15,6 +17,7 @@ use crate::handle::{
     classify_control_error, classify_open_error, classify_reopen_error,
 };
 use crate::journals::Journals;
+use crate::oracle::OpenMode;
 use crate::params::{AccessPath, ProcessSetup};
 use crate::purge::move_to_trash;
 use crate::world::World;
@@ -256,6 +259,7 @@ impl Engine {
         let had_read_errors = world.injected_faults.borrow().has_errors_for_op(IoOp::Read);
         let checked = part.oracle.borrow_mut().record_open(
             marks,
+            open_mode(world, partition, report, marks.appended()),
             had_read_errors,
             world.update_highest_clock_us(),
         );
@@ -323,7 +327,9 @@ impl Engine {
             },
         };
         world.log_event(&format!("p{partition} close after {calls} calls: {result:?}"));
-        part.oracle.borrow_mut().record_end_of_close();
+        if !matches!(result, Err(AdminOperationError::Refused)) {
+            part.oracle.borrow_mut().record_end_of_close();
+        }
         if result.is_ok() {
             part.oracle.borrow_mut().record_close(calls);
         }
@@ -342,6 +348,24 @@ impl Engine {
                 Err(error) => world.fail(format!("shard {index} does not end: {error}")),
             }
         }
+    }
+}
+
+/// Classifies a recovery after which the log ends at `end`.
+fn open_mode(world: &World, partition: usize, report: &OpenReport, end: u64) -> OpenMode {
+    if !report.read_only {
+        return OpenMode::Writable;
+    }
+    let has = |kind: fn(&OpenDamage) -> bool| report.damage.iter().any(kind);
+    let met_read_error = world.injected_faults.borrow().has_errors_for_op(IoOp::Read)
+        && (has(|it| matches!(it, OpenDamage::Unreadable { .. }))
+            || has(|it| *it == OpenDamage::Manifest)
+                && has(|it| matches!(it, OpenDamage::Corrupt { .. })));
+    let mark = file_damage::durable_mark(world, partition);
+    if met_read_error && mark.is_none_or(|mark| mark.next_offset < end) {
+        OpenMode::ReadOnlyWithUnrecordedEnd
+    } else {
+        OpenMode::ReadOnly
     }
 }
 
@@ -415,9 +439,13 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
 
 /// Whether recovery quarantined the journaled batches that begin at `offset`.
 fn has_quarantined_journal_copies_from(report: &OpenReport, offset: u64) -> bool {
-    let prefix = format!("{}.journal-", corelog_format::segment_file_name(offset));
-    let mut names = report.quarantined.iter().filter_map(|path| path.file_name()?.to_str());
-    names.any(|name| name.starts_with(&prefix))
+    quarantined_journal_copies(report).any(|name| name.starts_with(&segment_file_name(offset)))
+}
+
+/// Returns the names of the files in which recovery quarantined journaled batches.
+fn quarantined_journal_copies(report: &OpenReport) -> impl Iterator<Item = &str> {
+    let names = report.quarantined.iter().filter_map(|path| path.file_name()?.to_str());
+    names.filter(|name| QuarantineEntry::classify(name) == QuarantineEntry::Unreplayed)
 }
 
 /// Whether an injected read error hit bytes after this position, so that recovery truncated none of
@@ -459,9 +487,8 @@ fn summarize_report(report: &OpenReport) -> String {
 
 fn record_recovery_coverage(world: &World, report: &OpenReport) {
     world.record_coverage_if(report.replayed_batches > 0, Probe::Replayed);
-    let is_stray = |path: &PathBuf| path.to_string_lossy().contains(".journal-");
     world.record_coverage_if(
-        report.quarantined.iter().any(is_stray),
+        quarantined_journal_copies(report).next().is_some(),
         Probe::JournaledBatchQuarantined,
     );
     let is_gap = |damage: &OpenDamage| matches!(damage, OpenDamage::JournaledBatches { .. });

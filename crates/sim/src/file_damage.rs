@@ -122,7 +122,9 @@ pub(crate) fn flip_log_bit(world: &World, partition: usize, rng: &mut Rng) {
         let mut oracle = part.oracle.borrow_mut();
         oracle.record_damage(*segment, byte..byte + 1);
         if part.is_opening.get() {
-            oracle.record_bit_flip_during_open(durable_mark(world, partition).unwrap_or_default());
+            oracle.allow_truncation_at_damage_above(
+                durable_mark(world, partition).unwrap_or_default(),
+            );
         }
     }
 }

@@ -27,8 +27,9 @@ pub(super) struct KnownDamage {
     /// Each entry is a segment's first offset and a damaged byte range of its file.
     damaged_bytes_by_segment: Vec<(u64, Range<u64>)>,
     segment_first_offsets: BTreeSet<u64>,
-    /// The next recovery may truncate the log from this offset, because it treats damage above the
-    /// durable mark as a torn tail.
+    /// Recovery may truncate the log from this offset, because it treats damage above the durable
+    /// mark as a torn tail. This holds until a recovery finishes: an interrupted one may already
+    /// have truncated the log, and then moved the mark past that offset by replaying the journal.
     first_offset_recovery_may_truncate: Option<u64>,
     /// The durable mark when the latest recovery began.
     mark_before_recovery: Mark,
@@ -148,15 +149,16 @@ impl Oracle {
     /// Records that a recovery begins with this durable `mark`.
     pub(crate) fn record_recovery_start(&mut self, mark: Mark) {
         self.damage.mark_before_recovery = mark;
-        self.update_first_offset_recovery_may_truncate(mark);
+        self.allow_truncation_at_damage_above(mark);
     }
 
-    /// Computes the offset from which the coming recovery may truncate the log, given the durable
-    /// `mark`.
-    pub(super) fn update_first_offset_recovery_may_truncate(&mut self, mark: Mark) {
+    /// Allows recovery to truncate the log at the first damage above the durable `mark`. Call it
+    /// also when a bit flips during recovery, which may read the byte before or after the flip.
+    pub(crate) fn allow_truncation_at_damage_above(&mut self, mark: Mark) {
         let damaged = self.damage.damaged_bytes_by_segment.iter();
         self.damage.first_offset_recovery_may_truncate = damaged
             .filter_map(|(segment, bytes)| self.first_offset_damaged_above(mark, *segment, bytes))
+            .chain(self.damage.first_offset_recovery_may_truncate)
             .min();
     }
 
@@ -180,20 +182,8 @@ impl Oracle {
     /// the batches above the mark. If that recovery walks the log again, as it does when space runs
     /// out, it finds damage above the mark like any that preceded it.
     pub(crate) fn record_bad_write_during_open(&mut self, segment: u64, bytes: Range<u64>) {
-        let first =
-            self.first_offset_damaged_above(self.damage.mark_before_recovery, segment, &bytes);
-        let both = [first, self.damage.first_offset_recovery_may_truncate];
-        self.damage.first_offset_recovery_may_truncate = both.into_iter().flatten().min();
         self.record_damage(segment, bytes);
-    }
-
-    /// Records that a bit flipped during recovery, when the durable mark was `mark`. Recovery may
-    /// have read the byte before or after the flip.
-    pub(crate) fn record_bit_flip_during_open(&mut self, mark: Mark) {
-        let before = self.damage.first_offset_recovery_may_truncate;
-        self.update_first_offset_recovery_may_truncate(mark);
-        let both = [before, self.damage.first_offset_recovery_may_truncate];
-        self.damage.first_offset_recovery_may_truncate = both.into_iter().flatten().min();
+        self.allow_truncation_at_damage_above(self.damage.mark_before_recovery);
     }
 
     /// Records that recovery has finished, with the log ending at `end`.

@@ -36,7 +36,7 @@ use crate::batches::ProducerBatch;
 pub(crate) use consumers::OffsetValue;
 pub(crate) use damage::CorruptionReport;
 pub(crate) use polls::{PollBounds, PollRequest, PollResponse, PollSummary};
-pub(crate) use recovery::Crash;
+pub(crate) use recovery::{Crash, OpenMode};
 
 /// The description of a violated guarantee.
 pub(crate) type Violation = String;
@@ -50,6 +50,10 @@ enum BatchState {
     StoredAtOffset(u64),
     /// Refused, or lost in a crash. No poll may return the batch.
     Absent,
+    /// Beyond the end of a log that opened read-only, and so could not truncate its tail or assign
+    /// the offsets again. A later recovery that continues after the damage keeps the batch, at its
+    /// `base_offset` if that is known.
+    InUntruncatedTail { log_end: u64, base_offset: Option<u64> },
 }
 
 struct SentBatch {
@@ -95,6 +99,7 @@ pub(crate) struct Oracle {
     flushed_appends_by_ack_level: [usize; 2],
     /// The log's end when it was last opened. Later appends get offsets from here on.
     end_offset_at_open: u64,
+    open_mode: OpenMode,
     append_calls_before_open: usize,
     /// Known earlier than `append_calls_before_open`, because a poll's response can overtake the
     /// result of the open that follows a close.
@@ -131,6 +136,7 @@ impl Oracle {
             end_offset_surviving_power_cut: 0,
             flushed_appends_by_ack_level: [0; 2],
             end_offset_at_open: 0,
+            open_mode: OpenMode::Writable,
             append_calls_before_open: 0,
             append_calls_before_close: 0,
             highest_timestamp: 0,
@@ -248,14 +254,23 @@ impl Oracle {
         }
         self.check_start_offset(start, before.start, latest_us)?;
         let known = before.end;
-        // After damage, the watermarks may cover offsets at which no batch was ever stored.
-        let most = if self.damage.has_any() { self.known_end_offset() } else { u64::MAX };
-        self.record_ack_level_reached(written.min(most), Ack::Written);
-        self.record_ack_level_reached(durable.min(most), Ack::Durable);
+        self.record_watermark_levels(written, durable);
         if appended < known {
             return Err(format!("offset {known} was given away, but the end is {appended}"));
         }
         Ok(())
+    }
+
+    /// Records the guarantees that the `written` and `durable` watermarks give.
+    fn record_watermark_levels(&mut self, written: u64, durable: u64) {
+        let most = match self.open_mode {
+            OpenMode::ReadOnlyWithUnrecordedEnd => 0,
+            // After damage, the watermarks may cover offsets at which no batch was ever stored.
+            _ if self.damage.has_any() => self.known_end_offset(),
+            _ => u64::MAX,
+        };
+        self.record_ack_level_reached(written.min(most), Ack::Written);
+        self.record_ack_level_reached(durable.min(most), Ack::Durable);
     }
 
     /// Records that everything below `end` has reached level `ack`.
@@ -278,16 +293,20 @@ impl Oracle {
         let Some(sent) = self.sent.get(batch_number) else {
             return Err(format!("batch {batch_number} at offset {base} was never sent"));
         };
-        match sent.state {
-            BatchState::Absent => {
+        let known_base = match sent.state {
+            BatchState::Unknown => None,
+            BatchState::StoredAtOffset(at) => Some(at),
+            BatchState::InUntruncatedTail { base_offset, .. } if self.damage.has_any() => {
+                base_offset
+            }
+            BatchState::Absent | BatchState::InUntruncatedTail { .. } => {
                 return Err(format!(
                     "batch {batch_number} at offset {base} was refused or lost before, and is there now"
                 ));
             }
-            BatchState::StoredAtOffset(at) if at != base => {
-                return Err(format!("batch {batch_number} is at offset {at} and at {base}"));
-            }
-            _ => {}
+        };
+        if let Some(at) = known_base.filter(|at| *at != base) {
+            return Err(format!("batch {batch_number} is at offset {at} and at {base}"));
         }
         let order = sent.append_call_index;
         let end = base + sent.batch.message_count() as u64;

@@ -14,6 +14,18 @@ pub(crate) enum Crash {
     PowerCut,
 }
 
+/// The state in which a recovery left the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OpenMode {
+    Writable,
+    /// Recovery could not change the files, so a torn tail is still there.
+    ReadOnly,
+    /// A read error kept recovery from telling a torn write from damage, and it could not store the
+    /// mark. It serves the batches after the break, because they may have been acknowledged. That
+    /// adds no guarantee: once the error has gone, recovery may find the write torn.
+    ReadOnlyWithUnrecordedEnd,
+}
+
 /// The permitted losses that a recovery revealed.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RecoveryLosses {
@@ -76,11 +88,36 @@ impl Oracle {
         Ok(())
     }
 
+    /// Removes the batches from `end` on from the known log, and returns their number.
+    pub(super) fn record_recovered_end(&mut self, end: u64, mode: OpenMode) -> u64 {
+        (self.end_offset_at_open, self.open_mode) = (end, mode);
+        for sent in self.sent.iter_mut().filter(|_| mode == OpenMode::Writable) {
+            if matches!(sent.state, BatchState::InUntruncatedTail { log_end, .. } if end <= log_end)
+            {
+                sent.state = BatchState::Absent;
+            }
+        }
+        let removed = self.batches_by_base_offset.split_off(&end);
+        for (base, entry) in &removed {
+            self.sent[entry.batch_number].state = self.state_of_unrecovered_batch(Some(*base));
+        }
+        removed.len() as u64
+    }
+
+    /// Returns the state of a batch that is not in the log as it was last opened.
+    fn state_of_unrecovered_batch(&self, base_offset: Option<u64>) -> BatchState {
+        match self.open_mode {
+            OpenMode::Writable => BatchState::Absent,
+            _ => BatchState::InUntruncatedTail { log_end: self.end_offset_at_open, base_offset },
+        }
+    }
+
     /// Records and checks the watermarks after recovery. With `had_read_errors`, the recovered
     /// consumer offsets may have any value.
     pub(crate) fn record_open(
         &mut self,
         marks: Watermarks,
+        mode: OpenMode,
         had_read_errors: bool,
         latest_us: u64,
     ) -> Result<RecoveryLosses, Violation> {
@@ -96,10 +133,7 @@ impl Oracle {
                 entry.batch_number
             ));
         }
-        for (_, entry) in self.batches_by_base_offset.split_off(&end) {
-            self.sent[entry.batch_number].state = BatchState::Absent;
-            losses.lost_batches += 1;
-        }
+        losses.lost_batches = self.record_recovered_end(end, mode);
         self.end_offset_surviving_kill = self.end_offset_surviving_kill.min(end);
         self.end_offset_surviving_power_cut = self.end_offset_surviving_power_cut.min(end);
         losses.lowered_consumer_offsets =
@@ -111,7 +145,6 @@ impl Oracle {
             latest_us,
         )?;
         self.reset_allowed_losses_after_open(end);
-        self.end_offset_at_open = end;
         self.append_calls_before_open = self.append_call_count;
         self.highest_timestamp_at_open = self.highest_timestamp;
         self.flushed_appends_by_ack_level = [0; 2];
@@ -119,8 +152,7 @@ impl Oracle {
     }
 
     /// Records that everything from `start` to `end` was polled, and checks that it has no
-    /// unexplained gap. A batch that was sent before the last open and has not been seen must never
-    /// appear.
+    /// unexplained gap. A batch that was sent before the last open and has not been seen is lost.
     pub(crate) fn record_whole_log_read(&mut self, start: u64, end: u64) -> Result<(), Violation> {
         let first_batch = self.base_offset_of_batch_at(start);
         let mut next = first_batch;
@@ -144,10 +176,11 @@ impl Oracle {
             None => usize::MAX,
         };
         let read_calls = first_call..self.append_calls_before_open;
+        let unrecovered = self.state_of_unrecovered_batch(None);
         for sent in self.sent.iter_mut().filter(|sent| read_calls.contains(&sent.append_call_index))
         {
             if sent.state == BatchState::Unknown {
-                sent.state = BatchState::Absent;
+                sent.state = unrecovered;
             }
         }
         Ok(())

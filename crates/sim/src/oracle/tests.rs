@@ -4,7 +4,8 @@ use corelog_io::sim::Rng;
 use corelog_storage::{Ack, Appended, ConsumerKey, From};
 
 use super::{
-    CorruptionReport, Crash, OffsetValue, Oracle, PollBounds, PollRequest, PollResponse, Violation,
+    CorruptionReport, Crash, OffsetValue, OpenMode, Oracle, PollBounds, PollRequest, PollResponse,
+    Violation,
 };
 use crate::batches::{BatchSizes, ProducerBatch};
 
@@ -177,20 +178,70 @@ fn only_batches_affected_by_injected_damage_may_be_skipped_or_truncated() {
     // Damage below the durable mark allows no truncation. Damage above it allows truncation from
     // the damaged batch on.
     let mark = |position| corelog_format::Mark { position, ..Default::default() };
-    oracle.update_first_offset_recovery_may_truncate(mark(second + 1_000));
+    oracle.record_recovery_start(mark(second + 1_000));
     oracle.check_recovered_end_offset(1).unwrap_err();
-    oracle.update_first_offset_recovery_may_truncate(mark(second));
+    oracle.record_recovery_start(mark(second));
     oracle.check_recovered_end_offset(0).unwrap_err();
     oracle.check_recovered_end_offset(1).unwrap();
     // A bit flip during recovery does not revoke a truncation that was already allowed.
-    oracle.record_bit_flip_during_open(mark(second + 1_000));
+    oracle.allow_truncation_at_damage_above(mark(second + 1_000));
     oracle.check_recovered_end_offset(0).unwrap_err();
     oracle.check_recovered_end_offset(1).unwrap();
     oracle.record_damage(0, 0..1);
-    oracle.record_bit_flip_during_open(mark(second));
+    oracle.allow_truncation_at_damage_above(mark(second));
     oracle.check_recovered_end_offset(0).unwrap_err();
-    oracle.record_bit_flip_during_open(mark(0));
+    oracle.allow_truncation_at_damage_above(mark(0));
     oracle.check_recovered_end_offset(0).unwrap();
+}
+
+#[test]
+fn a_truncation_stays_allowed_after_an_interrupted_recovery_but_not_after_a_finished_one() {
+    let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+    let second = oracle.batch_offsets_times_and_positions(0)[1].2;
+    oracle.record_damage(0, second + 300..second + 301);
+    let mark = |position| corelog_format::Mark { position, ..Default::default() };
+    oracle.record_recovery_start(mark(0));
+    oracle.record_recovery_start(mark(second + 1_000));
+    oracle.check_recovered_end_offset(0).unwrap_err();
+    oracle.check_recovered_end_offset(1).unwrap();
+    oracle.reset_allowed_losses_after_open(3);
+    oracle.record_recovery_start(mark(second + 1_000));
+    oracle.check_recovered_end_offset(1).unwrap_err();
+}
+
+#[test]
+fn a_batch_may_return_only_from_a_tail_that_was_never_truncated_and_at_its_own_offset() {
+    use OpenMode::{ReadOnly, Writable};
+    let may_return = |opens: &[(u64, OpenMode)], has_damage: bool, base: u64| {
+        let mut oracle = oracle_with_acked_appends([Ack::Appended; 3]);
+        for &(end, mode) in opens {
+            oracle.record_recovered_end(end, mode);
+        }
+        oracle.append_calls_before_open = 3;
+        if has_damage {
+            oracle.record_damage(0, 0..u64::MAX);
+        }
+        oracle.record_stored_batch(2, base, 12).is_ok()
+    };
+    assert!(may_return(&[(1, ReadOnly), (9, Writable), (9, Writable)], true, 2));
+    assert!(!may_return(&[(1, ReadOnly), (9, Writable)], true, 3), "it has moved");
+    assert!(!may_return(&[(1, ReadOnly), (9, Writable)], false, 2), "no damage was skipped");
+    assert!(!may_return(&[(1, Writable), (9, Writable)], true, 2), "the first open truncated it");
+    assert!(
+        !may_return(&[(1, ReadOnly), (1, Writable), (9, Writable)], true, 2),
+        "the second one did"
+    );
+}
+
+#[test]
+fn the_watermarks_of_a_read_only_log_are_guarantees_unless_its_end_is_unrecorded() {
+    for (mode, least) in [(OpenMode::ReadOnly, 3), (OpenMode::ReadOnlyWithUnrecordedEnd, 1)] {
+        let mut oracle = oracle_with_acked_appends([Ack::Durable, Ack::Appended, Ack::Appended]);
+        oracle.record_recovered_end(3, mode);
+        oracle.record_watermark_levels(3, 3);
+        oracle.check_recovered_end_offset(least).unwrap();
+        oracle.check_recovered_end_offset(least - 1).unwrap_err();
+    }
 }
 
 #[test]

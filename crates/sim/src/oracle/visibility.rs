@@ -6,7 +6,7 @@ use corelog_storage::{Ack, Watermarks};
 use super::{BatchState, Oracle, Violation};
 
 impl Oracle {
-    /// Records that a close has ended, with any result. Later polls read a recovered log.
+    /// Records that a close has ended, with or without an I/O error. Later polls read a recovered log.
     pub(crate) fn record_end_of_close(&mut self) {
         self.append_calls_before_close = self.append_call_count;
     }
