@@ -83,6 +83,13 @@ impl LogConfig {
         within("flush_after (microseconds)", flush_us, 1, 60_000_000)?;
         within("index_step", self.index_step, 4 << 10, 1 << 30)
     }
+
+    /// Whether recovery takes a segment's length as evidence. Every writer of the segment must then
+    /// sync an allocation before it writes there, so that no crash leaves the file too short, and
+    /// sync the batches before it sets the exact length, so that no crash tears them below it.
+    pub(crate) fn is_segment_length_evidence(&self) -> bool {
+        self.enforce_fsync
+    }
 }
 
 /// A partition's location on disk and its identity.

@@ -33,16 +33,15 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Whether an allocation ends with a sync, so that a crash cannot leave the file shorter than
-    /// its batches. Recovery relies on that for an `enforce_fsync` topic, to report a shortened file.
+    /// Whether an allocation must end with a sync.
     pub(crate) fn syncs_allocations(&self) -> bool {
-        self.config.enforce_fsync
+        self.config.is_segment_length_evidence()
     }
 
-    /// Whether batches must be synced before the file gets its exact length. For an `enforce_fsync`
-    /// topic, recovery takes that length as proof that a crash cannot have torn them.
+    /// Whether batches must be synced before the file gets its exact length.
     pub(crate) fn must_sync_before_truncation(&self) -> bool {
-        self.config.enforce_fsync && self.durable_end.next_offset < self.written_end.next_offset
+        self.config.is_segment_length_evidence()
+            && self.durable_end.next_offset < self.written_end.next_offset
     }
 
     /// Whether the next batch waits for the segment to be durable before it goes to the journal.

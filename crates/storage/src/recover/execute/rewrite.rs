@@ -71,9 +71,7 @@ impl<'a, P: Platform> SegmentRewriter<'a, P> {
             }
         }
         self.finish(len).await?;
-        // For this kind of topic, the next recovery takes an exact length as proof that the batches
-        // are durable.
-        if config.enforce_fsync {
+        if config.is_segment_length_evidence() {
             self.file.sync().await?;
         }
         // The file's length may not be durable either, and a sync persists it only if it has

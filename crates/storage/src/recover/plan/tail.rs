@@ -250,7 +250,7 @@ impl TailPlanner<'_> {
         let Mark { segment, position, .. } = self.tail_walk.intact_end;
         let is_preallocated =
             self.action == RecoveryAction::Keep && len.is_multiple_of(SECTOR_BYTES as u64);
-        if !self.context.config.enforce_fsync
+        if !self.context.config.is_segment_length_evidence()
             && !is_preallocated
             && len > position + BYTES_LEFT_BY_FIRST_TRUNCATION_STEP
         {

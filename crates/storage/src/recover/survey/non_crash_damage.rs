@@ -43,7 +43,7 @@ pub(super) async fn find_non_crash_damage<F: File>(
     // add.
     let is_stub = walked.rest_of_file.nonzero_data_end
         <= position + BYTES_LEFT_BY_FIRST_TRUNCATION_STEP
-        && !config.enforce_fsync;
+        && !config.is_segment_length_evidence();
     if let Some(file) =
         file.filter(|_| walked.stop_reason != WalkStopReason::EndOfBatches && !is_stub)
     {
@@ -52,9 +52,7 @@ pub(super) async fn find_non_crash_damage<F: File>(
         if let Ok(header) = BatchHeader::parse(&bytes) {
             read_sectors(file, position, header.batch_length, &mut bytes).await?;
         }
-        // An `enforce_fsync` topic allocates file space durably before it writes, so a crash cannot
-        // leave the file too short.
-        let may_be_short = is_aligned && !config.enforce_fsync;
+        let may_be_short = is_aligned && !config.is_segment_length_evidence();
         if !is_torn(bytes, location.partition_id, walked.intact_end, stored, may_be_short) {
             return Ok(Some(NonCrashDamage::CorruptBatch));
         }
@@ -67,7 +65,7 @@ pub(super) async fn find_non_crash_damage<F: File>(
     //   gets its exact length only after all of its batches are durable.
     let needs_intent = walked.later_files.iter().any(|later| !later.is_zero_filled())
         || file.is_none()
-        || (config.enforce_fsync && !is_aligned && stored > 0);
+        || (config.is_segment_length_evidence() && !is_aligned && stored > 0);
     Ok((needs_intent && !survey.has_truncate_or_copy_intent_file)
         .then_some(NonCrashDamage::InconsistentFiles))
 }
