@@ -32,7 +32,7 @@ impl From<Unavailable> for ReopenError {
 pub enum CloseError {
     /// A blocking close was called on a shard's thread. The engine closes in the background.
     OnShard,
-    /// Some partitions or shards did not close cleanly. The next startup recovers them.
+    /// Some partitions or shards did not close cleanly. The next startup runs their recovery.
     Incomplete {
         /// The partitions that did not close cleanly, each with its error.
         partitions: Vec<(PartitionId, corelog_storage::CloseError)>,
@@ -54,7 +54,7 @@ impl fmt::Display for CloseError {
                 f.write_str("cannot wait on a shard thread; the engine closes in the background")
             }
             CloseError::Incomplete { partitions, shards, clock } => {
-                f.write_str("unclean shutdown (the next startup will recover)")?;
+                f.write_str("unclean shutdown (the next startup runs recovery)")?;
                 let mut reasons = partitions
                     .iter()
                     .map(|(id, why)| format!("{id}: {why}"))

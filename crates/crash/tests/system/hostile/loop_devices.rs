@@ -92,7 +92,7 @@ fn check_file_system_shutdown(kind: &str, mib: u64) {
     }
     let histories = traffic.stop();
     let closed = engine.close_blocking().expect_err("a clean shutdown is impossible");
-    assert!(closed.to_string().contains("the next startup will recover"), "{closed}");
+    assert!(closed.to_string().contains("the next startup runs recovery"), "{closed}");
     let opened = builder(&data).open().err().expect("nothing can be read");
     assert!(opened.to_string().contains("error"), "{opened}");
     mounted.remount();
