@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use corelog_format::names;
 use corelog_format::tier::{OWNER_FILE, SAVED_CATALOG_FILE};
-use corelog_format::{journal_file_name, parse_journal_file_name};
+use corelog_format::{JournalHead, SLOT_LEN, journal_file_name, parse_journal_file_name};
 use corelog_io::{IoError, IoOp, sort};
 use corelog_shard::{Bell, ControlError, PartitionId, Shards};
 use corelog_storage::{JournalConfig, OpenError as StorageError, Recovered, Replay};
@@ -38,7 +38,7 @@ use crate::catalog::{
     CatalogModel, CatalogWriter, DirectoryCreation, EndedIncarnation, PartitionIncarnation, now_us,
 };
 use crate::data_dir::proven;
-use crate::data_dir::{DataDir, FileVersion, create_dirs, durable, list_dir};
+use crate::data_dir::{DataDir, FileVersion, create_dirs, durable, list_dir, read_file_prefix};
 use crate::observe::EventLogger;
 
 /// The interval between checks of whether the old journals have been replayed.
@@ -559,6 +559,14 @@ impl Journals {
 pub(super) fn journal_numbers_on_disk(dir: &DataDir) -> Result<BTreeSet<u32>, IoError> {
     let number = |entry: &fs::DirEntry| parse_journal_file_name(entry.file_name().to_str()?);
     Ok(sort::into_tree(list_dir(&dir.journal_dir())?.iter().filter_map(number)))
+}
+
+/// Reads the head of a stopped engine's journal. Returns `None` if it is missing or damaged.
+pub(super) fn read_journal_head(path: &Path) -> Result<Option<JournalHead>, IoError> {
+    let slots = read_file_prefix(path, 2 * SLOT_LEN)?;
+    let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
+    let head = JournalHead::pick(a, b).ok().flatten().map(|(head, _)| head);
+    Ok(head.filter(JournalHead::is_plausible))
 }
 
 /// The timestamp of each incarnation's last batch in any of the `journals`.

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use corelog_format::tier::SAVED_CATALOG_FILE;
 use corelog_format::{
-    ConsumerKind, Identifier, JournalHead, OFFSET_ENTRIES_MAX, OffsetFile, OffsetTable, SLOT_LEN,
-    journal_file_name, names,
+    ConsumerKind, Identifier, OFFSET_ENTRIES_MAX, OffsetFile, OffsetTable, journal_file_name, names,
 };
 use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
@@ -262,9 +261,7 @@ impl JournalFiles {
         let numbers = super::journals::journal_numbers_on_disk(dir)?;
         let shards_in_head = |number: &u32| {
             let path = dir.journal_dir().join(journal_file_name(*number));
-            let slots = read_file_prefix(&path, 2 * SLOT_LEN).ok()?;
-            let (a, b) = slots.split_at_checked(SLOT_LEN)?;
-            Some(JournalHead::pick(a, b).ok()??.0.shards)
+            Some(super::journals::read_journal_head(&path).ok()??.shards)
         };
         let shards = numbers.iter().filter_map(shards_in_head).max();
         Ok(numbers.last().map(|&highest_number| JournalFiles { highest_number, shards }))

@@ -233,6 +233,21 @@ fn with_accept_journal_loss_set_partitions_stay_writable_if_a_journal_is_missing
 }
 
 #[test]
+fn a_journal_whose_head_is_zeroed_is_lost_and_not_taken_for_an_unfinished_one() {
+    let (dir, _) = crash_image_with_journaled_batches("journal_zeroed_head");
+    let path = dir.join("journal/0.journal");
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[..corelog_format::JOURNAL_RING_AT as usize].fill(0);
+    fs::write(&path, bytes).unwrap();
+    let (_engine, client) = open_engine(journaled_builder(&dir, 2));
+    let (victims, _) = partitions_by_shard();
+    assert_read_only(&client, &victims);
+    let error =
+        client.append_blocking(victims[0], tagged_batch(0, 1, 1), Ack::Durable).unwrap_err();
+    assert!(error.to_string().contains("the journal's head is zeroed"), "{error}");
+}
+
+#[test]
 fn a_missing_journal_that_is_put_back_loses_nothing() {
     let (dir, mut ledger) = crash_image_with_journaled_batches("journal_put_back");
     fs::rename(dir.join("journal"), dir.with_file_name("away")).unwrap();

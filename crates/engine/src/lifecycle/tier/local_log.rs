@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, PublishedManifest, RemoteManifest};
 use corelog_format::{
-    BatchHeader, FileKind, JOURNAL_RING_AT, JournalHead, SLOT_LEN, TieredManifest,
-    journal_file_name, parse_file_name, parse_gap_file_name, scan_journal, segment_file_name,
+    BatchHeader, FileKind, JOURNAL_RING_AT, SLOT_LEN, TieredManifest, journal_file_name,
+    parse_file_name, parse_gap_file_name, scan_journal, segment_file_name,
 };
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 use corelog_io::{IoError, sort};
@@ -138,12 +138,9 @@ pub(super) fn journaled_batches_by_incarnation(
     let mut batches = HashMap::<_, Vec<_>>::new();
     for number in journals::journal_numbers_on_disk(dir)? {
         let path = dir.journal_dir().join(journal_file_name(number));
-        let slots = read_file_prefix(&path, JOURNAL_RING_AT as usize)?;
-        let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
-        let Ok(Some((head, _))) = JournalHead::pick(a, b) else { continue };
-        if !head.is_plausible() || head.is_empty() {
+        let Some(head) = journals::read_journal_head(&path)?.filter(|head| !head.is_empty()) else {
             continue;
-        }
+        };
         let file = read_file_prefix(&path, (JOURNAL_RING_AT + head.size) as usize)?;
         let ring = file.get(JOURNAL_RING_AT as usize..).unwrap_or_default();
         for record in scan_journal(&head, ring, &[]).records.into_iter().filter(|r| r.is_intact) {
