@@ -96,7 +96,7 @@ pub(crate) async fn open<P: Platform>(
         synced_end,
         is_replica: shared.has_replicas(),
         is_tiered: shared.tier().is_some(),
-        now_us: clock.now_us(),
+        now_us: clock.now_us().max(shared.last_timestamp_us(location)),
         assigned_timestamp_upper_bound_us: clock.ceiling_us(),
         disk_writability: DiskWritability::Writable,
         progress: plan::RecoveryProgress::default(),

@@ -22,6 +22,7 @@ pub(super) struct RecoveryContext<'a> {
     pub(super) synced_end: Option<Mark>,
     pub(super) is_replica: bool,
     pub(super) is_tiered: bool,
+    /// The system time, or the partition's last timestamp in this process if the clock is behind it.
     pub(super) now_us: u64,
     /// An upper bound on every timestamp that this engine has assigned.
     pub(super) assigned_timestamp_upper_bound_us: u64,

@@ -51,6 +51,27 @@ fn timestamps_keep_increasing_after_damage_and_a_backward_clock_step() {
     });
 }
 
+#[test]
+fn a_lookup_finds_batches_that_were_unreadable_at_a_reopen_after_a_backward_clock_step() {
+    let sim = Sim::new(91);
+    sim.run(async {
+        let log = open(sim.platform(), LogConfig::default()).await;
+        let stored = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
+        sim.clock().step(-10_000_000);
+        sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on("manifest").for_ever());
+        sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
+        append(&log, &batch(2, &[10]), Ack::Appended);
+        assert!(log.flush(Ack::Written).await.is_err(), "the write fails");
+        let unreadable = Fault::fail(errno::EIO).of(IoOp::Read).on(".log").for_ever();
+        let unreadable = sim.disk().inject(unreadable);
+        let (log, report) = log.reopen().await.unwrap();
+        assert!(!report.damage.is_empty(), "{report:?}");
+        sim.disk().lift(unreadable);
+        let got = poll(&log, From::Timestamp(stored.base_timestamp), 1, 1 << 20).await.unwrap();
+        assert_eq!(got.batches().len(), 1);
+    });
+}
+
 /// The timestamps in unreadable bytes are unknown. A lookup by time therefore returns the device's
 /// error, not an empty result.
 #[test]
