@@ -242,6 +242,7 @@ impl Engine {
         world.log_event(&format!("p{partition} stands at {marks:?}"));
         file_damage::report_bad_writes_to_oracles(world);
         check_reported_damage(world, partition, report);
+        infer_unreported_replay_gaps(world, partition, report);
         let part = &world.partitions[partition];
         if part.previous_process_had_read_faults.take() {
             part.oracle
@@ -433,6 +434,18 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
                 "partition {partition}: no disk lied, but {}",
                 summarize_report(report)
             )),
+        }
+    }
+}
+
+/// An interrupted recovery may have skipped a gap before the journaled batches without reporting
+/// it. If the gap began a segment, that leaves an empty file with a damage marker.
+fn infer_unreported_replay_gaps(world: &World, partition: usize, report: &OpenReport) {
+    let mut segments = file_damage::segment_offsets_and_lengths(world, partition);
+    segments.sort_unstable();
+    for (&(start, len), &(end, _)) in segments.iter().zip(segments.iter().skip(1)) {
+        if len == 0 && report.earlier_damage.contains(&start) {
+            world.partitions[partition].oracle.borrow_mut().record_replay_gap(start..end);
         }
     }
 }

@@ -347,8 +347,9 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
         }
         part.is_reopening.set(false);
         part.is_blocked_by_journal_loss.set(false);
-        part.previous_process_had_read_faults
-            .set(world.injected_faults.borrow().has_errors_for_op(IoOp::Read));
+        if world.injected_faults.borrow().has_errors_for_op(IoOp::Read) {
+            part.previous_process_had_read_faults.set(true);
+        }
         let mut oracle = part.oracle.borrow_mut();
         if world.is_fault_free() {
             oracle.mark_old_offsets_durable(now_us);

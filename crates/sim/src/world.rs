@@ -41,8 +41,8 @@ pub(crate) struct PartitionState {
     pub(crate) poisoned: Cell<bool>,
     /// An append has failed with `StorageFull` since the partition was opened.
     pub(crate) saw_storage_full: Cell<bool>,
-    /// Read errors were injected into the previous process. Its recovery may have skipped
-    /// unreadable bytes and crashed before reporting that.
+    /// Read errors were injected into a process that has ended since the last finished open. Its
+    /// recovery may have skipped unreadable bytes and crashed before reporting that.
     pub(crate) previous_process_had_read_faults: Cell<bool>,
     /// Recovery hit an error and opened the partition read-only.
     pub(crate) read_only: Cell<bool>,

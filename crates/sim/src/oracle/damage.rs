@@ -117,16 +117,19 @@ impl Oracle {
 
     /// A recovery may skip unreadable bytes, continue the log in a new segment, and crash before it
     /// reports that. This detects the case afterwards, and records the skipped bytes as damage.
-    /// Either the log's `end` is higher than all sent batches can account for, or nothing known was
-    /// truncated and the segment is in `recorded`, the segments that earlier recoveries found
-    /// damaged. The skipped bytes may begin wherever a write [may be torn](Oracle::may_be_torn).
+    /// Either the log's `end` is higher than all sent batches can account for, or the segment is in
+    /// `recorded`, the segments that earlier recoveries found damaged, and was not truncated. The
+    /// skipped bytes may begin wherever a write [may be torn](Oracle::may_be_torn).
     pub(crate) fn infer_damage_skipped_by_recovery(&mut self, end: u64, recorded: &[u64]) {
         let unacknowledged = self.sent.iter().filter(|sent| sent.state == BatchState::Unknown);
         let max_messages: usize =
             unacknowledged.map(|sent| sent.batch.frame_end_positions.len()).sum();
         let known = self.known_end_offset();
-        let segment = self.damage.first_offset_of_segment_containing(known.saturating_sub(1));
-        if end > known + max_messages as u64 || (end >= known && recorded.contains(&segment)) {
+        let segment =
+            self.damage.first_offset_of_segment_containing(known.min(end).saturating_sub(1));
+        // A new segment may begin below the known end, if the last batch was lost in the crash.
+        let is_untruncated = end >= known || self.damage.segment_first_offsets.contains(&end);
+        if end > known + max_messages as u64 || (is_untruncated && recorded.contains(&segment)) {
             let position = self
                 .batch_offsets_and_byte_ranges(segment)
                 .take_while(|(_, end, _)| *end <= self.end_offset_surviving_kill)

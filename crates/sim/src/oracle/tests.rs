@@ -259,6 +259,16 @@ fn an_unreported_recovery_may_keep_a_torn_tail_but_no_written_batch_is_torn() {
 }
 
 #[test]
+fn an_unreported_recovery_may_begin_a_segment_below_the_known_end() {
+    for (segments, has_skipped) in [(vec![0], false), (vec![0, 2], true)] {
+        let mut oracle = oracle_with_acked_appends([Ack::Written, Ack::Appended, Ack::Appended]);
+        oracle.set_segment_first_offsets(segments.into_iter().collect());
+        oracle.infer_damage_skipped_by_recovery(2, &[0]);
+        assert_eq!(oracle.check_skipped_offsets(1..2).is_ok(), has_skipped);
+    }
+}
+
+#[test]
 fn a_poll_may_report_damage_that_a_concurrent_trim_deletes() {
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
     oracle.record_damage(1, 300..301);
