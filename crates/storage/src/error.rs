@@ -340,8 +340,8 @@ pub enum ReopenError {
 #[non_exhaustive]
 pub enum TrimError {
     /// The manifest could not be stored. Nothing was removed and the partition remains usable. Trim
-    /// again. If the process crashes before the manifest is stored again, the next start may find
-    /// the log trimmed.
+    /// again. The partition tries every second to roll the manifest back. If the process crashes
+    /// before that succeeds, the next start may find the log trimmed.
     #[display("cannot store the new start offset, nothing was removed; retry: {_0}")]
     Manifest(IoError),
     /// The log now durably begins at `start`, but an older file remains or may reappear after a

@@ -153,6 +153,10 @@ impl ManifestState {
         self.bounds
     }
 
+    pub(crate) fn needs_rollback(&self) -> bool {
+        self.needs_rollback
+    }
+
     pub(crate) fn are_slots_consistent(&self) -> bool {
         self.are_slots_consistent
     }

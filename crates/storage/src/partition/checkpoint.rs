@@ -13,7 +13,8 @@ use super::Inner;
 use super::files::LogFiles;
 use crate::batch::Answer;
 use crate::dir::Durability;
-use crate::dir::manifest::ManifestState;
+use crate::dir::manifest::{ManifestBounds, ManifestState};
+use crate::error::TrimError;
 use crate::notice::Notice;
 use crate::resources::BytesOf;
 use crate::resources::scheduler::IoClass;
@@ -38,6 +39,8 @@ pub(super) struct CheckpointState {
     is_closed: Cell<bool>,
     manifest_unlocked: Rc<Signal>,
     stored_mark: Cell<Mark>,
+    /// Whether the file may still hold the bounds of a failed commit.
+    needs_rollback: Cell<bool>,
     /// Whether a task will store the mark when its timer expires.
     is_timed_checkpoint_scheduled: Cell<bool>,
     /// Whether a task will store the mark as soon as it gets the lock.
@@ -109,6 +112,7 @@ pub(super) struct ManifestGuard<'a> {
 impl Drop for ManifestGuard<'_> {
     fn drop(&mut self) {
         self.checkpoints.stored_mark.set(self.manifest.bounds().durable_mark);
+        self.checkpoints.needs_rollback.set(self.manifest.needs_rollback());
         self.checkpoints.manifest.set(Some(std::mem::take(&mut self.manifest)));
         self.checkpoints.manifest_unlocked.raise();
     }
@@ -140,7 +144,24 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 boxed(this.store_checkpoint(guard)).await;
             });
             boxed(this.shared.run_background_store(store, boxed(std::future::pending()))).await;
+            let checkpoints = &this.files.checkpoints;
+            let may_store = !checkpoints.is_closed.get() && !checkpoints.is_durable_mark_frozen;
+            if checkpoints.needs_rollback.get() && may_store {
+                this.schedule_checkpoint();
+            }
         });
+    }
+
+    /// Stores the new start of a trim. After an error, checkpoints are repeated until one has rolled
+    /// it back. Otherwise a much later crash would complete the trim, although consumers may have
+    /// come to need its messages.
+    pub(super) async fn commit_trim(
+        self: &Rc<Self>,
+        manifest: &mut ManifestState,
+        bounds: ManifestBounds,
+    ) -> Result<(), TrimError> {
+        let committed = boxed(self.files.dir.commit_manifest(manifest, bounds)).await;
+        committed.inspect_err(|_| self.schedule_checkpoint()).map_err(TrimError::Manifest)
     }
 
     /// Stores the durable mark immediately, without waiting for the checkpoint timer.

@@ -97,9 +97,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let durable_mark = inner.appender.borrow().durable_end();
         let bounds = ManifestBounds { visible_start_offset: offset, durable_mark, ..bounds };
         if !canary::is_active(Canary::UnstoredStart) {
-            boxed(inner.files.dir.commit_manifest(manifest, bounds))
-                .await
-                .map_err(TrimError::Manifest)?;
+            inner.commit_trim(manifest, bounds).await?;
         }
         inner.files.raise_visible_start(offset);
         Ok(())

@@ -253,6 +253,33 @@ fn a_close_rolls_back_a_failed_trim() {
 }
 
 #[test]
+fn an_idle_partition_rolls_back_a_failed_trim_once_the_disk_works() {
+    for is_exact in [false, true] {
+        let sim = Sim::new(1);
+        let _unclosed = sim.run(async {
+            append_batches_and_close(sim.platform(), small_segment_config(), &[1_100_000, 100])
+                .await;
+            let log = open(sim.platform(), small_segment_config()).await;
+            let after_first_slot =
+                Fault::fail(errno::EIO).of(IoOp::Open).on("manifest").from_nth(2);
+            let fault = sim.disk().inject(after_first_slot.for_ever());
+            let error = match is_exact {
+                true => log.delete_before(1).await.err(),
+                false => log.trim(u64::MAX).await.err(),
+            };
+            assert!(matches!(error, Some(TrimError::Manifest(_))), "{error:?}");
+            sim.clock().sleep(Duration::from_secs(5)).await;
+            sim.disk().lift(fault);
+            sim.clock().sleep(Duration::from_secs(2)).await;
+            log
+        });
+        sim.disk().power_cut(1);
+        let log = sim.run(open(sim.platform(), small_segment_config()));
+        assert_eq!(log.visible_watermarks().start(), 0, "exact: {is_exact}");
+    }
+}
+
+#[test]
 fn an_undeletable_segment_does_not_block_a_trim_and_is_never_served() {
     let sim = Sim::new(5);
     let (model, segments) = sim.run(async {
