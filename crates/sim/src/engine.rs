@@ -20,6 +20,7 @@ use crate::journals::Journals;
 use crate::oracle::OpenMode;
 use crate::params::{AccessPath, ProcessSetup};
 use crate::purge::move_to_trash;
+use crate::unreported_recovery;
 use crate::world::World;
 
 /// The shards, shared resources and journals of one process.
@@ -136,6 +137,7 @@ impl Engine {
         }
         let (handle, report) = opened.inspect_err(|error| {
             world.log_event(&format!("p{partition} open: {error:?}"));
+            unreported_recovery::record_possibility(world, partition);
         })?;
         self.check_recovery_and_give_handle_to_actors(world, partition, handle, &report).await;
         Ok(())
@@ -214,6 +216,7 @@ impl Engine {
         };
         let (handle, report) = reopened.inspect_err(|error| {
             world.log_event(&format!("p{partition} reopen: {error:?}"));
+            unreported_recovery::record_possibility(world, partition);
         })?;
         world.record_coverage(Probe::ReopenedInPlace);
         world.record_coverage_if(report.replayed_batches > 0, Probe::ReplayedInPlace);
@@ -242,13 +245,8 @@ impl Engine {
         world.log_event(&format!("p{partition} stands at {marks:?}"));
         file_damage::report_bad_writes_to_oracles(world);
         check_reported_damage(world, partition, report);
-        infer_unreported_replay_gaps(world, partition, report);
+        unreported_recovery::infer_effects(world, partition, report, marks.appended());
         let part = &world.partitions[partition];
-        if part.previous_process_had_read_faults.take() {
-            part.oracle
-                .borrow_mut()
-                .infer_damage_skipped_by_recovery(marks.appended(), &report.earlier_damage);
-        }
         // An earlier attempt to open may have replaced the manifest without reporting that.
         if world.injected_faults.borrow().may_lose_manifests {
             part.oracle.borrow_mut().allow_loss_of_exact_start();
@@ -434,18 +432,6 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
                 "partition {partition}: no disk lied, but {}",
                 summarize_report(report)
             )),
-        }
-    }
-}
-
-/// An interrupted recovery may have skipped a gap before the journaled batches without reporting
-/// it. If the gap began a segment, that leaves an empty file with a damage marker.
-fn infer_unreported_replay_gaps(world: &World, partition: usize, report: &OpenReport) {
-    let mut segments = file_damage::segment_offsets_and_lengths(world, partition);
-    segments.sort_unstable();
-    for (&(start, len), &(end, _)) in segments.iter().zip(segments.iter().skip(1)) {
-        if len == 0 && report.earlier_damage.contains(&start) {
-            world.partitions[partition].oracle.borrow_mut().record_replay_gap(start..end);
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::engine::partition_dir;
 use crate::world::World;
 
 /// Returns the first offset and path of each of a partition's files of one kind.
-fn files_with_first_offsets(
+pub(crate) fn files_with_first_offsets(
     world: &World,
     partition: usize,
     kind: FileKind,

@@ -48,6 +48,7 @@ pub mod regressions;
 mod replica;
 mod run;
 mod tier;
+mod unreported_recovery;
 mod world;
 
 pub use campaign::{Campaign, CampaignResult};

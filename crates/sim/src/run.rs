@@ -32,6 +32,7 @@ use crate::oracle::Crash;
 use crate::params::Params;
 use crate::purge;
 use crate::replica;
+use crate::unreported_recovery;
 use crate::world::World;
 
 /// The virtual time within which every outstanding request must complete after all faults have
@@ -341,15 +342,13 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
     if let Some(halt) = halt {
         world.sim.disk().lift(halt);
     }
-    for part in &world.partitions {
+    for (partition, part) in world.partitions.iter().enumerate() {
         if part.handle.take().is_none() && world.injected_faults.borrow().may_lose_manifests {
             part.oracle.borrow_mut().allow_loss_of_exact_start();
         }
         part.is_reopening.set(false);
         part.is_blocked_by_journal_loss.set(false);
-        if world.injected_faults.borrow().has_errors_for_op(IoOp::Read) {
-            part.previous_process_had_read_faults.set(true);
-        }
+        unreported_recovery::record_possibility(world, partition);
         let mut oracle = part.oracle.borrow_mut();
         if world.is_fault_free() {
             oracle.mark_old_offsets_durable(now_us);

@@ -41,9 +41,9 @@ pub(crate) struct PartitionState {
     pub(crate) poisoned: Cell<bool>,
     /// An append has failed with `StorageFull` since the partition was opened.
     pub(crate) saw_storage_full: Cell<bool>,
-    /// Read errors were injected into a process that has ended since the last finished open. Its
-    /// recovery may have skipped unreadable bytes and crashed before reporting that.
-    pub(crate) previous_process_had_read_faults: Cell<bool>,
+    /// Since the last successful open, a recovery may have skipped unreadable bytes and then failed or
+    /// crashed.
+    pub(crate) may_have_skipped_unreadable_bytes: Cell<bool>,
     /// Recovery hit an error and opened the partition read-only.
     pub(crate) read_only: Cell<bool>,
     /// A damaged journal may have lost the partition's last batches, and the operator has not
@@ -93,7 +93,7 @@ impl World {
             has_retention_rule: Cell::new(false),
             poisoned: Cell::new(false),
             saw_storage_full: Cell::new(false),
-            previous_process_had_read_faults: Cell::new(false),
+            may_have_skipped_unreadable_bytes: Cell::new(false),
             read_only: Cell::new(false),
             is_blocked_by_journal_loss: Cell::new(false),
         };

@@ -206,7 +206,9 @@ fn check_trim(
         }
         Err(error) => {
             check_failure_has_injected_cause(world, partition, operation, &error);
-            let AdminOperationError::RemovalFailed(start, _) = error else { return };
+            let AdminOperationError::RemovalFailed(start, _) = error else {
+                return world.partitions[partition].oracle.borrow_mut().record_failed_trim();
+            };
             start
         }
     };

@@ -91,6 +91,7 @@ impl Oracle {
     /// Removes the batches from `end` on from the known log, and returns their number.
     pub(super) fn record_recovered_end(&mut self, end: u64, mode: OpenMode) -> u64 {
         (self.end_offset_at_open, self.open_mode) = (end, mode);
+        self.retention.has_failed_trim &= mode != OpenMode::Writable;
         for sent in self.sent.iter_mut().filter(|_| mode == OpenMode::Writable) {
             if matches!(sent.state, BatchState::InUntruncatedTail { log_end, .. } if end <= log_end)
             {

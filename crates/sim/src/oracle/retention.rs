@@ -22,6 +22,9 @@ pub(super) struct RetentionState {
     highest_requested_trim_offset: u64,
     /// A deletion of segments by count was requested.
     was_segment_deletion_requested: bool,
+    /// A trim or deletion failed since the last writable open. Its new start may be in the manifest,
+    /// where a recovery finds it if the process crashes before the rollback.
+    pub(super) has_failed_trim: bool,
     /// The rule that was in force, if any.
     rule: Option<Retention>,
     /// Retention and deletions must not remove messages after this offset, because the slowest
@@ -44,13 +47,20 @@ impl Oracle {
         self.retention.was_segment_deletion_requested = true;
     }
 
+    pub(crate) fn record_failed_trim(&mut self) {
+        self.retention.has_failed_trim = true;
+    }
+
     pub(crate) fn set_retention_rule(&mut self, rule: Retention) {
         self.retention.rule = Some(rule);
     }
 
     /// Recomputes `slowest_consumer_offset_bound` from the current consumer offsets, discarding
-    /// earlier ones. Call it only while no operation can move the log's start.
+    /// earlier ones. Call it only while no running operation can move the log's start.
     pub(crate) fn reset_slowest_consumer_bound(&mut self) {
+        if self.retention.has_failed_trim {
+            return;
+        }
         self.retention.slowest_consumer_offset_bound =
             self.consumers.slowest_consumer_offset_upper_bound();
     }

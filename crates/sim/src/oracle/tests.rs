@@ -354,6 +354,22 @@ fn a_segment_deletion_must_keep_messages_that_a_consumer_has_not_read() {
 }
 
 #[test]
+fn a_failed_deletion_may_pass_a_later_consumer_only_until_the_next_writable_open() {
+    for is_reopened in [false, true] {
+        let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+        oracle.record_segment_deletion_request();
+        oracle.record_failed_trim();
+        let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(0), 1);
+        oracle.record_offset_stored(consumer_key(1), attempt, false);
+        if is_reopened {
+            oracle.record_recovered_end(3, OpenMode::Writable);
+        }
+        oracle.reset_slowest_consumer_bound();
+        assert_eq!(oracle.record_trim(2, 99).is_err(), is_reopened);
+    }
+}
+
+#[test]
 fn a_log_start_offset_at_which_no_batch_can_begin_is_rejected() {
     let begins = |offsets: &[u64], start: u64| {
         let mut oracle = oracle_with_pending_appends([Ack::Written; 3]);
