@@ -1,6 +1,8 @@
 //! Markers for offsets that were assigned a second time, and the object keys that preserve the
 //! divergent history.
 
+use super::RemoteSegment;
+
 /// A point at which a log diverges from its other copies: a restore or an accepted loss has caused
 /// the offsets from `offset` on to be assigned again. A fork is stored as an empty file in the
 /// partition's directory.
@@ -29,6 +31,13 @@ impl Fork {
     /// the fork has replaced.
     pub fn excludes(self, end: u64, timestamp: u64) -> bool {
         end > self.offset && timestamp < self.epoch
+    }
+
+    /// Whether `segment` belongs to the history that the fork has replaced. An entry that was rebuilt
+    /// from an object without a valid batch has no timestamp, and so belongs to neither history.
+    pub fn excludes_segment(self, segment: &RemoteSegment) -> bool {
+        let has_timestamp = !segment.is_damaged || segment.last_timestamp > 0;
+        has_timestamp && self.excludes(segment.end, segment.last_timestamp)
     }
 }
 

@@ -89,7 +89,6 @@ pub(crate) fn merge_manifests_with_local_log(
     // Logs that agree on a batch agree on all earlier ones.
     let agreed = merged.iter().rfind(|s| local.has_matching_file(s)).map_or(0, |last| last.end);
     for segment in in_bucket.from(agreed).iter().filter(|segment| !is_known(segment)) {
-        let is_excluded = |fork: &Fork| fork.excludes(segment.end, segment.last_timestamp);
         let was_replaced = merged
             .binary_search_by_key(&segment.base, |s| s.base)
             .is_ok_and(|at| merged[at] != *segment);
@@ -97,7 +96,7 @@ pub(crate) fn merge_manifests_with_local_log(
         // its remaining batches later.
         let is_lost_here =
             local.segment_containing(segment.end - 1).is_some_and(|file| file.has_damaged_end);
-        if local.forks.iter().any(is_excluded)
+        if local.forks.iter().any(|fork| fork.excludes_segment(segment))
             || (segment.end > first && !is_lost_here && !was_replaced)
         {
             return Err(segment.base);
@@ -182,6 +181,20 @@ mod tests {
             merge_manifests_with_local_log(&trimmed, &manifest_with_segments(&[]), &local),
             Err(0)
         );
+    }
+
+    #[test]
+    fn a_damaged_object_belongs_to_a_former_history_only_if_a_batch_in_it_does() {
+        let forks = vec![Fork { offset: 4, epoch: 8 }];
+        let local = LocalLog { sealed: vec![local_segment(20)], active_base: 30, forks };
+        for (last_timestamp, expected) in [(0, Ok(2)), (7, Err(10))] {
+            let mut rebuilt = manifest_with_segments(&[0, 10]);
+            rebuilt.segments[1] =
+                RemoteSegment { is_damaged: true, last_timestamp, ..remote_segment(10) };
+            let merged =
+                merge_manifests_with_local_log(&rebuilt, &manifest_with_segments(&[]), &local);
+            assert_eq!(merged.map(|segments| segments.len()), expected);
+        }
     }
 
     #[test]

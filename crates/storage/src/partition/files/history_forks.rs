@@ -31,7 +31,7 @@ impl<P: Platform> LogFiles<P> {
         let Some(remote) = &self.remote else { return };
         for fork in self.history_forks() {
             let first = remote.manifest.borrow().from(fork.offset).first().copied();
-            if first.is_some_and(|first| fork.excludes(first.end, first.last_timestamp))
+            if first.is_some_and(|first| fork.excludes_segment(&first))
                 && let Some(_manifest_lock) = self.checkpoints.lock_manifest().await
                 && self.dir.remove(&fork.file_name()).await.is_ok()
             {

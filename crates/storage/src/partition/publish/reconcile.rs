@@ -186,9 +186,8 @@ impl<P: Platform> UploadRound<'_, P> {
     /// caught up.
     async fn has_same_history_as_bucket(&self, stored: &RemoteManifest) -> Result<bool, TierError> {
         let log = self.log;
-        let is_excluded = |s: &RemoteSegment| {
-            log.history_forks().iter().any(|fork| fork.excludes(s.end, s.last_timestamp))
-        };
+        let is_excluded =
+            |s: &RemoteSegment| log.history_forks().iter().any(|fork| fork.excludes_segment(s));
         if stored.is_ended || stored.segments.iter().any(is_excluded) {
             return Ok(false);
         }
