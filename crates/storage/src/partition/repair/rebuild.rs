@@ -104,9 +104,7 @@ impl<P: Platform> Repairer<P> {
                 return result.and(Err(RepairError::Postponed));
             }
             let intact_end = audit.runs.last().map_or(next + 1, |last| last.offsets.end);
-            let end = log
-                .published_segment_containing(intact_end - 1)
-                .map_or(offsets.end, |same| same.end.min(offsets.end));
+            let end = boxed(self.published_end_after(intact_end - 1)).await.min(offsets.end);
             let audit = std::mem::take(&mut audit);
             next = match boxed(self.rebuild_file(next..end, &audit)).await {
                 Ok(reached) => reached,
@@ -124,6 +122,19 @@ impl<P: Platform> Repairer<P> {
             }
         }
         result
+    }
+
+    /// The end of the published segment that holds `offset`, where a rebuilt file must end too, or
+    /// `u64::MAX` if there is none.
+    async fn published_end_after(&self, offset: u64) -> u64 {
+        let published = || self.log.published_segment_containing(offset);
+        let may_be_outdated = self.log.remote.as_ref().is_some_and(|it| !it.is_manifest_current());
+        // A replica's files need not match the objects, so it does not wait for the bucket.
+        if published().is_none() && may_be_outdated && !self.has_peers() {
+            // A fetch waits until the bucket's manifest has been read.
+            let _ = GapFetcher::new(self, offset..offset + 1).fetch(offset).await;
+        }
+        published().map_or(u64::MAX, |same| same.end)
     }
 
     /// Whether a snapshot postpones repairs. Replication comes before a backup, so a replica does not

@@ -69,6 +69,29 @@ fn damaged_segments_are_served_and_repaired_whichever_manifests_are_lost() {
 }
 
 #[test]
+fn missing_files_are_rebuilt_as_they_were_published_even_if_the_manifest_copy_is_outdated() {
+    let world = TestWorld::without_eviction();
+    world.sim.run(async {
+        let (model, disk) =
+            (world.create_closed_log_with_published_segments().await, world.sim.disk());
+        let (before, mut outdated) = (segment_contents(&world), world.bucket_manifest());
+        outdated.segments.truncate(1);
+        disk.put(default_location().dir.join(MANIFEST_COPY_FILE), &outdated.encode()).unwrap();
+        for segment in [0, 10, 20] {
+            disk.delete(log_file(segment)).unwrap();
+        }
+        // The repair begins before the claim, which would make the node read the bucket's manifest.
+        let node = world.open_node_without_claiming_bucket().await;
+        poll(&node.log, From::Offset(0), 1, 1 << 20).await.unwrap();
+        world.sleep_secs(2).await;
+        world.claim_bucket(&node).await.unwrap();
+        world.sleep_secs(20).await;
+        assert!(segment_contents(&world) == before, "{:?}", segment_offsets(&world.sim));
+        node.assert_serves(&model).await;
+    });
+}
+
+#[test]
 fn a_scrub_repairs_unpolled_damage_and_quarantines_the_original() {
     for damage in FILE_DAMAGE_KINDS {
         let world = TestWorld::without_eviction();
