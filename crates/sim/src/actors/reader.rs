@@ -234,7 +234,8 @@ impl AutoCommit {
                 let may_fail = too_many
                     || is_interrupted
                     || world.injected_faults.borrow().has_errors_or_shortages();
-                oracle.record_auto_commit(consumer, number, response.next_offset - 1, may_fail);
+                let (last, now_us) = (response.next_offset - 1, crate::engine::now_us(world));
+                oracle.record_auto_commit(consumer, number, last, may_fail, now_us);
             }
             PollOutcome::Closed | PollOutcome::Unopened(_) | PollOutcome::Bug(_) => {}
             _ => oracle.record_offset_update_refusal(consumer, number),

@@ -247,14 +247,16 @@ impl Oracle {
         self.raise_slowest_consumer_bound();
     }
 
-    /// Records that a poll with auto-commit served `consumer` up to `last`. With `may_fail`, the
-    /// commit may have had no effect, for example because of the consumer limit or a close.
+    /// Records that a poll with auto-commit served `consumer` up to `last`, and replied at `at_us`. It
+    /// may have waited for messages until then. With `may_fail`, the commit may have had no effect,
+    /// for example because of the consumer limit or a close.
     pub(crate) fn record_auto_commit(
         &mut self,
         consumer: ConsumerKey,
         attempt: usize,
         last: u64,
         may_fail: bool,
+        at_us: u64,
     ) {
         let history = self.consumers.history_mut(consumer);
         let Some(attempt) = attempt.checked_sub(history.attempt_number_of_first_update) else {
@@ -268,7 +270,6 @@ impl Oracle {
         if history.is_group_deletion_pending || history.updates.len() > attempt + 1 {
             return;
         }
-        let at_us = history.updates[attempt].at_us;
         let before: Vec<OffsetValue> = history.updates
             [history.oldest_possibly_current_update_index..attempt]
             .iter()

@@ -431,9 +431,23 @@ fn a_consumer_offset_that_no_store_or_recovery_can_have_produced_is_rejected() {
     verify_offset_and_detect_rollback(&mut oracle, consumer_key(2), None).unwrap();
     // Auto-commit never lowers the offset.
     let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::Unknown, 1);
-    oracle.record_auto_commit(consumer_key(1), attempt, 0, false);
+    oracle.record_auto_commit(consumer_key(1), attempt, 0, false, 1);
     verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(0)).unwrap_err();
     verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(1)).unwrap();
+}
+
+#[test]
+fn the_time_in_which_an_automatic_commit_becomes_durable_begins_with_the_reply() {
+    for (reply_us, may_be_lost) in [(1, false), (2_500_000, true)] {
+        let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+        let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::Unknown, 1);
+        oracle.record_auto_commit(consumer_key(1), attempt, 2, false, reply_us);
+        oracle.mark_old_offsets_durable(3_000_000);
+        oracle.record_crash(Crash::PowerCut);
+        oracle.consumers.record_open(3, false, 3_000_000);
+        let lost = verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), None);
+        assert_eq!(lost.is_ok(), may_be_lost);
+    }
 }
 
 /// An offset that a read error hid may reappear at a later recovery, even after a clean close,
