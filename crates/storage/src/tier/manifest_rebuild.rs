@@ -200,6 +200,10 @@ impl ObjectListing {
                 continue;
             }
             let next = logs.get(logs.partition_point(|log| log.base <= base)).map(|log| log.base);
+            // A damaged object reaches up to the next one, but not into the local files, which
+            // replace the missing objects between the two.
+            let limit = if base < self.evicted_end { self.evicted_end } else { u64::MAX };
+            let next = next.map(|next| next.min(limit));
             let mut best = None;
             for log in attempts.iter().filter(|log| base < published || self.has_index(log)) {
                 // Try twice, in case a transfer was corrupted.
