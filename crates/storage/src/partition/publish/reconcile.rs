@@ -150,8 +150,9 @@ impl<P: Platform> UploadRound<'_, P> {
                 *later.filter(|s| (s.end, s.checksum) == (ours.end, ours.checksum)).unwrap_or(ours)
             });
             merged.splice(..0, current);
-            let is_complete =
-                merged.last().is_some_and(|last| last.end >= remote.local_start_offset.get());
+            // The list is empty if all evicted segments were trimmed meanwhile.
+            let listed_end = merged.last().map_or(known.start, |last| last.end);
+            let is_complete = listed_end >= remote.local_start_offset.get();
             let lost = TierError::ManifestLost { key: manifest_key(stored.incarnation) };
             return is_complete.then_some(merged).ok_or(lost);
         }

@@ -7,6 +7,7 @@ use corelog_format::FileKind;
 use corelog_format::checksum::xxh3;
 use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, manifest_key};
 use corelog_io::sim::{StoreFault, StoreOp};
+use corelog_io::{Platform, Spawn};
 use corelog_storage::From;
 
 use super::TestWorld;
@@ -51,6 +52,44 @@ impl TestWorld {
         assert!(listed.iter().all(|segment| !segment.is_damaged));
         assert_eq!(5 * listed.len(), model.batches.len());
     }
+}
+
+#[test]
+fn a_rebuilt_entry_of_a_damaged_object_does_not_cover_the_local_files_after_it() {
+    let world = TestWorld::without_eviction();
+    world.sim.run(async {
+        world.create_closed_log_with_published_segments().await;
+        modify_object(&world, &world.object_key(0, FileKind::Log), |bytes| bytes[3_000] ^= 1);
+        world.remove_object(&world.object_key(1, FileKind::Log));
+        world.remove_object(&manifest_key(3));
+        // Without its manifest, the log treats the missing first segment as evicted.
+        world.sim.disk().delete(log_file(0)).unwrap();
+        world.delete_local_file("manifest");
+        world.delete_local_file(MANIFEST_COPY_FILE);
+        let _node = world.start_node().await;
+        world.sleep_secs(1).await;
+        let listed = world.bucket_manifest().segments;
+        let listed: Vec<_> = listed.iter().map(|it| (it.base, it.end, it.is_damaged)).collect();
+        assert_eq!(listed, [(0, 10, true), (10, 20, false), (20, 30, false)]);
+    });
+}
+
+#[test]
+fn a_trim_of_all_evicted_segments_does_not_fail_the_manifest_read_that_a_poll_awaits() {
+    let world = TestWorld::new();
+    world.sim.run(async {
+        world.create_closed_log_with_published_segments().await;
+        world.delete_local_file(MANIFEST_COPY_FILE);
+        let node = world.open_node_without_claiming_bucket().await;
+        let reader = node.log.clone();
+        world.sim.platform().spawn().spawn(async move {
+            poll(&reader, From::First, 1, 1).await.ok();
+        });
+        world.sim.platform().spawn().yield_now().await;
+        assert_eq!(node.log.trim(30).await.unwrap().start, 30);
+        world.sleep_secs(2).await;
+        assert_eq!(node.tier_stats().errors, 0);
+    });
 }
 
 #[test]
