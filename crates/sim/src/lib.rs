@@ -12,6 +12,7 @@
 //! | the sequence of processes, and how each ends | `run` |
 //! | the tasks of a process | `actors`: producers, readers, consumers, operators and a fault injector |
 //! | damage to log and index files | `file_damage` |
+//! | what a recovery did before it failed or crashed | `unreported_recovery` |
 //! | how partitions are opened, purged and called through each API | `engine`, `purge`, `handle`, `consumer_offset_and_trim_calls` |
 //! | how journals are replayed, replaced and damaged | `journals`, `journal_damage` |
 //! | the checks | `oracle`; `idle_checks` for an idle engine; `injected_faults` for errors, which all need a cause |
