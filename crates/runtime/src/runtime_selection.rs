@@ -15,11 +15,12 @@ static EPOLL_FALLBACK_REASON: OnceLock<String> = OnceLock::new();
 /// All runtimes give the same guarantees and write the same files, so the choice may change between
 /// runs. An engine never replaces the selected runtime: if that is unavailable, opening fails with
 /// `OpenError::Start`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Runtime {
     /// The glommio executor. Code on a shard may use glommio directly, for example its sockets.
     /// Needs io_uring and Linux 5.8.
+    #[default]
     Glommio,
     /// Corelog's own executor, with one io_uring per shard and fewer system calls per operation. Code
     /// on a shard may use `ShardContext` and runtime-independent futures, but
@@ -87,13 +88,6 @@ impl Runtime {
             Runtime::Ring => "ring",
             Runtime::Epoll => "epoll",
         }
-    }
-}
-
-/// The runtime that an engine uses unless another is selected: [`Runtime::best_available`].
-impl Default for Runtime {
-    fn default() -> Runtime {
-        Runtime::best_available()
     }
 }
 

@@ -261,7 +261,6 @@ fn the_simple_open_has_one_shard_and_does_not_restart_a_lost_partition() {
     let engine = Engine::open(&dir).unwrap();
     assert_eq!(engine.shards(), 1);
     assert_eq!(engine.opened().runtime, corelog::machine::Runtime::best_available());
-    assert_eq!(engine.opened().runtime, corelog::machine::Runtime::default());
     let orders = engine.topic("shop", "orders").unwrap();
     append_numbers(&orders, 3);
     engine.close_blocking().unwrap();
