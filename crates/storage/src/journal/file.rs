@@ -99,8 +99,7 @@ impl<P: Platform> JournalFile<P> {
             let _ = self.handle.set_len(len).await;
             return Ok(false);
         }
-        // A sync through `handle` could receive the error that another sync of it must report.
-        self.dsync_handle.sync().await?;
+        self.sync().await?;
         self.store_file_header(head).await.map(|()| true)
     }
 

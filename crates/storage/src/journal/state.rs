@@ -133,6 +133,8 @@ struct InFlightJournalSteps {
     /// The position of the last group that has waited for producers.
     waiting_group_position: Option<u64>,
     write_submission: WriteSubmissionState,
+    /// A sync, or a growth, which includes one. Two syncs must not overlap, because one may report
+    /// success although the other has failed and lost the data.
     syncing: bool,
     storing_file_header: bool,
     has_maintenance_timer: bool,
@@ -479,9 +481,11 @@ impl JournalState {
             return None;
         }
         if !self.in_flight.storing_file_header
+            && !self.in_flight.syncing
             && let Some(head) = self.grown_file_header(ring)
         {
             self.in_flight.storing_file_header = true;
+            self.in_flight.syncing = true;
             return Some(JournalStep::Grow { from: ring.stored_file_header.size, head });
         }
         let head = self
@@ -610,6 +614,7 @@ impl JournalState {
     /// Records that the ring has grown and `head` is stored, or with `None` that it has not.
     pub(super) fn on_growth_ended(&mut self, head: Option<JournalHead>) {
         self.in_flight.storing_file_header = false;
+        self.in_flight.syncing = false;
         let Some(ring) = &mut self.ring else { return };
         match head {
             Some(head) => ring.on_grown(head),

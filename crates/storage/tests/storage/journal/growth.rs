@@ -3,6 +3,7 @@
 use corelog_format::JOURNAL_RING_AT;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Sim, errno};
+use corelog_storage::Ack;
 
 use super::test_shard::{JOURNAL_FILE, RING_BYTES, ShardSetup, TestShard};
 
@@ -58,4 +59,22 @@ fn a_power_cut_loses_nothing_while_growth_is_slower_than_the_appends() {
         assert_eq!(shard.stats().batches, 4 * rounds);
         shard.assert_survives_power_cut();
     }
+}
+
+/// One of two overlapping syncs may report success although the other has lost the data.
+#[test]
+fn the_sync_of_a_growth_overlaps_no_other_sync_of_the_journal() {
+    let sim = Sim::new(1);
+    let mut shard = growing_shard(&sim);
+    let delay = std::time::Duration::from_millis(20);
+    sim.disk().inject(Fault::delay(delay).of(IoOp::Sync).on(JOURNAL_FILE).for_ever());
+    for _ in 0..20 {
+        let mut sent = shard.start_appends(0..2, &[12_000], Ack::Written);
+        sent.extend(shard.start_appends(2..4, &[12_000], Ack::Durable));
+        assert!(shard.await_replies(sent).is_empty());
+    }
+    assert_eq!(shard.stats().capacity_bytes, BYTES_MAX);
+    let mut syncs = sim.disk().trace();
+    syncs.retain(|event| event.op == IoOp::Sync && event.path.ends_with(JOURNAL_FILE));
+    assert!(syncs.is_sorted_by(|a, b| a.ended.is_some_and(|ended| ended < b.begun)));
 }
