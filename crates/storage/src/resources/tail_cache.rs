@@ -174,13 +174,16 @@ impl<S: SharedBytes> TailCache<S> {
     }
 
     /// Drops the batches that begin at or after `position`, which is a batch boundary, and the
-    /// chunks that hold only such batches.
+    /// chunks that hold only such batches. The last chunk then ends at `position` at the latest.
     pub(crate) fn truncate(&mut self, position: u64) {
         while self.batches.back().is_some_and(|batch| batch.position >= position) {
             self.batches.pop_back();
         }
         while self.chunks.back().is_some_and(|chunk| chunk.new_data_start >= position) {
             self.chunks.pop_back();
+        }
+        if let Some(last) = self.chunks.back_mut() {
+            last.new_data_end = last.new_data_end.min(position);
         }
     }
 

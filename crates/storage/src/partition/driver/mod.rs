@@ -448,12 +448,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// Releases the unwritten data of a poisoned partition, which would otherwise hold the shard's
-    /// buffers until it is reopened.
+    /// Releases the unwritten data of a poisoned partition, and makes its other buffers evictable.
+    /// The partition would otherwise hold buffers that its own reopen may need.
     fn release_unwritten_buffers(&self) {
         let written = self.appender.borrow_mut().discard_unwritten();
         if let Some(written) = written {
             self.view.tail_cache.borrow_mut().truncate(written.position);
+            self.cache_written_chunks();
         }
     }
 }

@@ -12,6 +12,28 @@ fn expect_error(reply: &AppendReply) -> AppendError {
     reply.get().expect("answered").expect_err("refused")
 }
 
+/// The first write holds one batch and the start of another, whose second write fails.
+#[test]
+fn a_poisoned_partition_keeps_no_buffer_that_its_reopen_may_need() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let limits = SharedLimits { cache_bytes: 0, write_bytes: 64 << 10, ..Default::default() };
+        let shared = Shared::new(sim.platform().clone(), limits);
+        let (log, _) = Log::open(shared, default_location(), LogConfig::default()).await.unwrap();
+        append_and_flush(&log, &batch(0, &[100]), Ack::Written).await;
+        let idle_bytes = sim.disk().buffers().used();
+        let second_write = (64 << 10)..(128 << 10);
+        sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log").over(second_write));
+        for (tag, len) in [(1, 40_000), (2, 20_000), (3, 40_000)] {
+            append(&log, &batch(tag, &[len]), Ack::Appended);
+        }
+        assert!(log.flush(Ack::Written).await.is_err());
+        assert!(log.close().await.is_err());
+        assert_eq!(log.watermarks().written(), 3);
+        assert_eq!(sim.disk().buffers().used(), idle_bytes);
+    });
+}
+
 #[test]
 fn a_failed_write_poisons_the_partition_but_earlier_batches_are_served() {
     let sim = Sim::new(1);
