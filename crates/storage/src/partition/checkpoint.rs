@@ -14,7 +14,6 @@ use super::files::LogFiles;
 use crate::batch::Answer;
 use crate::dir::Durability;
 use crate::dir::manifest::{ManifestBounds, ManifestState};
-use crate::error::TrimError;
 use crate::notice::Notice;
 use crate::resources::BytesOf;
 use crate::resources::scheduler::IoClass;
@@ -129,8 +128,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let stored = checkpoints.stored_mark.get();
         let lags_far = durable.segment != stored.segment
             || durable.position.saturating_sub(stored.position) >= CHECKPOINT_LAG_BYTES_MAX;
-        let is_immediate = lags_far && !checkpoints.last_store_failed.get();
-        if checkpoints.checkpoint_scheduled_flag(is_immediate).replace(true) {
+        self.spawn_checkpoint(lags_far && !checkpoints.last_store_failed.get());
+    }
+
+    /// Starts a task that stores the mark or rolls back a failed commit, unless there is one.
+    pub(super) fn spawn_checkpoint(self: &Rc<Self>, is_immediate: bool) {
+        if self.files.checkpoints.checkpoint_scheduled_flag(is_immediate).replace(true) {
             return;
         }
         let wait = if is_immediate { Duration::ZERO } else { CHECKPOINT_DELAY_MAX };
@@ -147,21 +150,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             let checkpoints = &this.files.checkpoints;
             let may_store = !checkpoints.is_closed.get() && !checkpoints.is_durable_mark_frozen;
             if checkpoints.needs_rollback.get() && may_store {
-                this.schedule_checkpoint();
+                this.spawn_checkpoint(false);
             }
         });
-    }
-
-    /// Stores the new start of a trim. After an error, checkpoints are repeated until one has rolled
-    /// it back. Otherwise a much later crash would complete the trim, although consumers may have
-    /// come to need its messages.
-    pub(super) async fn commit_trim(
-        self: &Rc<Self>,
-        manifest: &mut ManifestState,
-        bounds: ManifestBounds,
-    ) -> Result<(), TrimError> {
-        let committed = boxed(self.files.dir.commit_manifest(manifest, bounds)).await;
-        committed.inspect_err(|_| self.schedule_checkpoint()).map_err(TrimError::Manifest)
     }
 
     /// Stores the durable mark immediately, without waiting for the checkpoint timer.
@@ -288,6 +279,18 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 }
 
 impl<P: Platform> LogFiles<P> {
+    /// Stores `bounds` durably. After an error, checkpoints are repeated until one has rolled them
+    /// back. Otherwise a much later crash could complete a failed trim, although consumers have come
+    /// to need its messages.
+    pub(super) async fn commit_bounds(
+        &self,
+        manifest: &mut ManifestState,
+        bounds: ManifestBounds,
+    ) -> Result<(), IoError> {
+        let committed = boxed(self.dir.commit_manifest(manifest, bounds)).await;
+        committed.inspect_err(|_| self.partition().schedule_timed_checkpoint())
+    }
+
     /// Stores the index of a sealed segment, and returns the manifest lock that it acquired to do
     /// so. An index that cannot be stored is rebuilt later.
     pub(super) async fn save_sealed_index(

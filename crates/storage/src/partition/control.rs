@@ -32,6 +32,8 @@ pub(super) trait PartitionControl {
     fn verify_segment(&self, segment: u64);
     /// Stores the durable mark.
     fn checkpoint(self: Rc<Self>) -> BoxedTask;
+    /// Stores the durable mark, or rolls back a failed commit, when the checkpoint timer expires.
+    fn schedule_timed_checkpoint(self: Rc<Self>);
     /// Deletes the segments below `start`, to repeat a trim that the bucket's manifest has already
     /// recorded.
     fn trim(self: Rc<Self>, start: u64) -> BoxedTask;
@@ -68,6 +70,10 @@ impl<P: Platform, A: Answer> PartitionControl for Inner<P, A> {
 
     fn checkpoint(self: Rc<Self>) -> BoxedTask {
         boxed(async move { _ = boxed(self.checkpoint_with_index()).await })
+    }
+
+    fn schedule_timed_checkpoint(self: Rc<Self>) {
+        self.spawn_checkpoint(false);
     }
 
     fn trim(self: Rc<Self>, start: u64) -> BoxedTask {

@@ -288,7 +288,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             boxed(inner.files.dir.load_manifest()).await
         {
             let manifest = &mut manifest_lock.manifest;
-            boxed(inner.files.dir.commit_manifest(manifest, manifest.bounds())).await?;
+            inner.files.commit_bounds(manifest, manifest.bounds()).await?;
             self.record_damage(RepairOutcome::Repaired);
         }
         drop(manifest_lock);

@@ -131,7 +131,7 @@ async fn trim<P: Platform, A: Answer>(
     }
     let bounds =
         ManifestBounds { durable_mark: durable, ..manifest.bounds() }.with_start_offset(first);
-    inner.commit_trim(manifest, bounds).await?;
+    inner.files.commit_bounds(manifest, bounds).await.map_err(TrimError::Manifest)?;
     inner.update_appender(|appender| appender.on_trimmed(first));
     let before = inner.segment_count();
     let dropped = inner.files.stop_serving_segments_below(first);

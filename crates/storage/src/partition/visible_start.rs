@@ -13,7 +13,6 @@
 
 use std::rc::Rc;
 
-use corelog_io::task::boxed;
 use corelog_io::{IoError, Platform};
 
 use super::files::LogFiles;
@@ -97,7 +96,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let durable_mark = inner.appender.borrow().durable_end();
         let bounds = ManifestBounds { visible_start_offset: offset, durable_mark, ..bounds };
         if !canary::is_active(Canary::UnstoredStart) {
-            inner.commit_trim(manifest, bounds).await?;
+            inner.files.commit_bounds(manifest, bounds).await.map_err(TrimError::Manifest)?;
         }
         inner.files.raise_visible_start(offset);
         Ok(())
@@ -141,7 +140,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             self.appender.borrow().fault().is_none() && !canary::is_active(Canary::StaleStart);
         let Some(mut lock) = manifest_lock.filter(|_| is_writable) else { return Ok(()) };
         let bounds = ManifestBounds { visible_start_offset: end, ..lock.manifest.bounds() };
-        boxed(self.files.dir.commit_manifest(&mut lock.manifest, bounds)).await
+        self.files.commit_bounds(&mut lock.manifest, bounds).await
     }
 }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use corelog_format::tier::{MANIFEST_COPY_FILE, PublishedManifest};
-use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, Platform};
 
 use super::Tiering;
@@ -52,7 +51,7 @@ impl<P: Platform> Tiering<P> {
                 durable_mark: log.writer_view.durable_end(),
                 ..manifest_lock.manifest.bounds()
             };
-            boxed(log.dir.commit_manifest(&mut manifest_lock.manifest, bounds)).await?;
+            log.commit_bounds(&mut manifest_lock.manifest, bounds).await?;
             self.remote.local_start_offset.set(local_start);
             let evicted = log.stop_serving_segments_below(local_start);
             self.repairer.forget_removed_segments();

@@ -234,10 +234,10 @@ impl<P: Platform> UploadRound<'_, P> {
             (log.writer_view.extent().start_offset, log.writer_view.durable_end());
         let start =
             remote.unwrap_or(u64::MAX).min(manifest.bounds().local_start_offset).max(trimmed);
-        boxed(log.dir.commit_manifest(
+        log.commit_bounds(
             manifest,
             ManifestBounds { durable_mark: durable, ..manifest.bounds() }.with_start_offset(start),
-        ))
+        )
         .await?;
         log.partition().raise_start_offset(start);
         tiering.remote.manifest.borrow_mut().trim(start);
