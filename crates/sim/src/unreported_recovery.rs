@@ -23,8 +23,6 @@ pub(crate) fn infer_effects(world: &World, partition: usize, report: &OpenReport
     infer_replay_gaps(world, partition, report);
     if part.may_have_skipped_unreadable_bytes.take() {
         part.oracle.borrow_mut().infer_damage_skipped_by_recovery(end, &report.earlier_damage);
-    }
-    if world.params.faults.io_errors {
         infer_torn_drains(world, partition);
     }
 }

@@ -206,9 +206,10 @@ fn check_trim(
         }
         Err(error) => {
             check_failure_has_injected_cause(world, partition, operation, &error);
-            let AdminOperationError::RemovalFailed(start, _) = error else {
-                return world.partitions[partition].oracle.borrow_mut().record_failed_trim();
-            };
+            if let AdminOperationError::Io(_) = error {
+                world.partitions[partition].oracle.borrow_mut().record_failed_trim();
+            }
+            let AdminOperationError::RemovalFailed(start, _) = error else { return };
             start
         }
     };

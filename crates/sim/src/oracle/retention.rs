@@ -22,8 +22,8 @@ pub(super) struct RetentionState {
     highest_requested_trim_offset: u64,
     /// A deletion of segments by count was requested.
     was_segment_deletion_requested: bool,
-    /// A trim or deletion failed since the last writable open. Its new start may be in the manifest,
-    /// where a recovery finds it if the process crashes before the rollback.
+    /// A trim or deletion failed to store the manifest since the last writable open. Its new start
+    /// may be in the file, where a recovery finds it if the process crashes before the rollback.
     pub(super) has_failed_trim: bool,
     /// The rule that was in force, if any.
     rule: Option<Retention>,
