@@ -16,20 +16,15 @@ use crate::world::World;
 /// The records that injected damage has destroyed, by journal number.
 pub(crate) type LostRecordsByJournal = BTreeMap<u32, Vec<JournalRecord>>;
 
-fn parse_journal_header(bytes: &[u8]) -> Option<JournalHead> {
-    let (a, b) = bytes.get(..JOURNAL_RING_AT as usize)?.split_at(SLOT_LEN);
-    JournalHead::pick(a, b).ok()?.map(|(head, _)| head).filter(JournalHead::is_plausible)
-}
-
 fn scan_journal_file(world: &World, number: u32) -> Option<JournalScan> {
     let bytes = world.sim.disk().contents(journal_path(number)).ok()?;
-    Some(scan_journal(&parse_journal_header(&bytes)?, &bytes[JOURNAL_RING_AT as usize..], &[]))
+    Some(scan_journal(&JournalHead::of_file(&bytes)?, bytes.get(JOURNAL_RING_AT as usize..)?, &[]))
 }
 
 /// True if the journal was closed and needs no replay.
 pub(crate) fn is_journal_empty(world: &World, number: u32) -> bool {
     let bytes = world.sim.disk().contents(journal_path(number)).unwrap_or_default();
-    parse_journal_header(&bytes).is_some_and(|head| head.is_empty())
+    JournalHead::of_file(&bytes).is_some_and(|head| head.is_empty())
 }
 
 /// Flips a bit in a record or in the head of a journal that holds batches, or deletes the file.

@@ -563,10 +563,7 @@ pub(super) fn journal_numbers_on_disk(dir: &DataDir) -> Result<BTreeSet<u32>, Io
 
 /// Reads the head of a stopped engine's journal. Returns `None` if it is missing or damaged.
 pub(super) fn read_journal_head(path: &Path) -> Result<Option<JournalHead>, IoError> {
-    let slots = read_file_prefix(path, 2 * SLOT_LEN)?;
-    let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
-    let head = JournalHead::pick(a, b).ok().flatten().map(|(head, _)| head);
-    Ok(head.filter(JournalHead::is_plausible))
+    Ok(JournalHead::of_file(&read_file_prefix(path, 2 * SLOT_LEN)?))
 }
 
 /// The timestamp of each incarnation's last batch in any of the `journals`.

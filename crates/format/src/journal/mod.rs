@@ -74,6 +74,12 @@ impl JournalHead {
         slots::decode_newer_slot(slot_a, slot_b)
     }
 
+    /// The head of the journal file that begins with `bytes`, if it is valid and plausible.
+    pub fn of_file(bytes: &[u8]) -> Option<JournalHead> {
+        let (a, b) = bytes.get(..2 * SLOT_LEN).unwrap_or(bytes).split_at(SLOT_LEN.min(bytes.len()));
+        JournalHead::pick(a, b).ok()?.map(|(head, _)| head).filter(JournalHead::is_plausible)
+    }
+
     /// Whether the values are in the ranges that an engine can write. An implausible head is
     /// treated as lost.
     pub fn is_plausible(&self) -> bool {
