@@ -5,8 +5,8 @@
 #
 #   scripts/bench.sh [--save] [ROUNDS] [BENCH...]
 #
-# Each benchmark runs three times: on glommio with the allocator that puts buffers on 2 MiB pages, on
-# glommio with the system allocator, and on the ring runtime.
+# Each benchmark runs three times: on the default runtime, on glommio with the allocator that puts its
+# buffers on 2 MiB pages, and on glommio with the system allocator.
 # ROUNDS defaults to 15, and is capped at 7 for `partitions` and `journal`. `journal` runs only if it is named.
 # --save keeps the results as the baseline, in .bench-baseline/, which git ignores.
 # Exit status: 0 if no row is worse, 1 if a row is worse or missing, 2 for wrong usage.
@@ -41,10 +41,10 @@ for bench in "${benches[@]}"; do
     # A round of these two takes minutes. `corelog-bench moved` needs at least seven rounds per side to compare.
     most=$rounds
     [[ $bench == partitions || $bench == journal ]] && most=$((rounds < 7 ? rounds : 7))
-    for variant in "" system ring; do
+    for variant in "" glommio system; do
         flags=()
-        [[ $variant == system ]] && flags=(--system-alloc)
-        [[ $variant == ring ]] && flags=(--runtime ring)
+        [[ $variant == glommio ]] && flags=(--runtime glommio)
+        [[ $variant == system ]] && flags=(--runtime glommio --system-alloc)
         name=$bench${variant:+-$variant}.json
         cargo bench --locked --quiet -p corelog-bench --bench micro -- "$bench" --rounds "$most" \
             --json "$results/$name" "${flags[@]}"

@@ -22,7 +22,7 @@ pub fn partition(topic: u32, partition: u32) -> PartitionId {
     PartitionId::new(STREAM_ID, topic, partition)
 }
 
-/// The runtime of all engines in this process. The default runtime is used while this is unset.
+/// The runtime of all engines in this process. Glommio is used while this is unset.
 static RUNTIME: OnceLock<Runtime> = OnceLock::new();
 
 /// Selects the runtime for all engines opened from now on.
@@ -33,7 +33,7 @@ pub(super) fn set_runtime(runtime: Runtime) {
 
 /// Returns an engine builder that uses the runtime selected by `--runtime`.
 pub fn engine(dir: &Path) -> EngineBuilder {
-    Engine::builder(dir).pin(true).runtime(RUNTIME.get().copied().unwrap_or_default())
+    Engine::builder(dir).pin(true).runtime(RUNTIME.get().copied().unwrap_or(Runtime::Glommio))
 }
 
 /// An open engine with a single shard.

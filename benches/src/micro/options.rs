@@ -22,7 +22,7 @@ pub struct Options {
     pub system_alloc: bool,
 
     /// Engine runtime: glommio, ring or epoll
-    #[arg(long, value_name = "NAME", default_value_t = default_runtime())]
+    #[arg(long, value_name = "NAME", default_value_t = Runtime::best_available())]
     pub runtime: Runtime,
 
     /// Working directory: new, empty, or left by an earlier run [default: under target/]
@@ -36,11 +36,6 @@ pub struct Options {
     /// Ignored. Accepted because `cargo bench` passes `--bench`.
     #[arg(long, hide = true)]
     bench: bool,
-}
-
-/// Returns the library's default runtime, or epoll if io_uring is unavailable.
-fn default_runtime() -> Runtime {
-    Some(Runtime::best_available()).filter(|best| *best == Runtime::Epoll).unwrap_or_default()
 }
 
 impl Options {
