@@ -23,8 +23,8 @@ pub(crate) struct CompareArgs {
     /// Exit with status 1 if EXPR holds: a change such as `append.mb_per_s<-5%`, or an absolute
     /// limit such as `value:append.mb_per_s<1000`; repeatable
     ///
-    /// A change is in percent of A (`durable.p99>10%`) or in the metric's unit (`durable.p99>+50`),
-    /// and does not fail if it is within the noise; the output then says "cannot tell". `value:`
+    /// A change is in percent of A (`durable.p99>10%`) or in the metric's unit (`durable.p99>+50`).
+    /// If the noise hides whether it holds, the output says "cannot tell" and the status is 3. `value:`
     /// tests B alone, regardless of noise.
     #[arg(long, value_name = "EXPR")]
     pub(crate) fail_if: Vec<FailIfCondition>,

@@ -72,8 +72,8 @@ pub(crate) enum Command {
     AppendUntilKilled(ChildArgs),
     /// Compare two results and separate real changes from noise
     ///
-    /// Exit status: 0 success, also if the runs are too noisy to tell; 1 a --fail-if condition
-    /// holds; 2 usage error or a --fail-if metric is missing.
+    /// Exit status: 0 success; 1 a --fail-if condition holds; 2 usage error or a --fail-if metric
+    /// is missing; 3 the runs are too noisy to decide a --fail-if condition.
     #[command(after_help = help::COMPARE_EXAMPLES)]
     Compare(CompareArgs),
     /// List the micro-benchmark rows that changed between two sets of results

@@ -26,6 +26,8 @@ use crate::run_error::RunError;
 /// The exit status when a `--fail-if` condition holds, `corelog-bench moved` finds a regression in
 /// the microbenchmarks, or `corelog-bench doctor` finds the machine unsuitable.
 const EXIT_CHECK_FAILED: u8 = 1;
+/// The exit status when no `--fail-if` condition holds, but the runs are too noisy to rule one out.
+const EXIT_INCONCLUSIVE: u8 = 3;
 
 pub(crate) fn compare_run_results(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
     check_stdout_is_not_an_input(args.a.0.iter().chain(&args.b.0))?;
@@ -53,8 +55,13 @@ pub(crate) fn compare_run_results(args: &CompareArgs) -> Result<ExitCode, Box<dy
             print_within(table_width(detail), |out| comparison.print(&gate_results, detail, out))?;
         }
     }
-    let fails = gate_results.iter().any(|gate_results| gate_results.holds);
-    Ok(if fails { ExitCode::from(EXIT_CHECK_FAILED) } else { ExitCode::SUCCESS })
+    Ok(if gate_results.iter().any(|result| result.holds) {
+        ExitCode::from(EXIT_CHECK_FAILED)
+    } else if gate_results.iter().any(|result| result.inconclusive) {
+        ExitCode::from(EXIT_INCONCLUSIVE)
+    } else {
+        ExitCode::SUCCESS
+    })
 }
 
 /// Fails if standard output is redirected to one of the input files.

@@ -1,4 +1,4 @@
-//! `--fail-if`: conditions under which a comparison ends with exit status 1.
+//! `--fail-if`: conditions under which a comparison fails.
 
 use std::str::FromStr;
 
@@ -114,7 +114,7 @@ impl FailIfResult {
     pub(crate) fn inconclusive_warning(&self) -> Option<String> {
         let FailIfResult { expression, key, .. } = self;
         self.inconclusive.then(|| {
-            format!("cannot tell whether '{expression}' holds: {key} is too noisy, so it passes")
+            format!("cannot tell whether '{expression}' holds: {key} is too noisy; measure more")
         })
     }
 }

@@ -25,7 +25,9 @@ fn compare_reports_noisy_runs_as_inconclusive_and_repeats_their_warnings() {
         fs::write(dir.join(file), run.to_string()).unwrap();
     }
     let words = "compare a b --fail-if mb_per_s<-5% --fail-if mb_per_s<-99%";
-    let printed = run_bench(&dir, words, 0);
+    let printed = run_bench(&dir, words, 3);
+    run_bench(&dir, &format!("{words} --fail-if value:mb_per_s<600"), 1);
+    run_bench(&dir, "compare a b --fail-if mb_per_s<-99%", 0);
     for expected in [
         " cannot tell\n",
         "\ncannot tell  mb_per_s<-5%",

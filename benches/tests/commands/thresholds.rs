@@ -44,6 +44,18 @@ fn a_threshold_applies_to_the_change_of_a_metric_unless_it_has_the_value_prefix(
 }
 
 #[test]
+fn a_threshold_does_not_pass_if_most_rounds_are_much_worse() {
+    let dir = empty_test_dir("gates-undecided");
+    for (file, p99) in [("a", [98, 99, 100, 100, 101, 102]), ("b", [90, 276, 277, 278, 279, 280])] {
+        let rounds = p99.map(|p99| json!({"latency_us": {"p99": p99}}));
+        let append = json!({"latency_us": {"p99": p99[3]}, "rounds": rounds});
+        let run = json!({"schema": 1, "phases": ["append"], "append": append});
+        fs::write(dir.join(file), run.to_string()).unwrap();
+    }
+    run_bench(&dir, "compare a b --fail-if p99>10%", 3);
+}
+
+#[test]
 fn compare_widens_a_confidence_interval_to_include_the_estimate_and_flags_slower_startup() {
     let printed = run_bench(&dir_with_results("gates-interval"), "compare a b --json", 0);
     let rows = &serde_json::from_str::<Value>(&printed).unwrap()["rows"];
