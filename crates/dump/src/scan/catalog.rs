@@ -21,6 +21,9 @@ const CATALOG_BYTES_MAX: u64 = 512 << 20;
 /// The maximum number of reads of a catalog that keeps changing.
 const READ_ATTEMPTS_MAX: usize = 50;
 
+/// The error for a catalog that kept changing, which is no sign of damage.
+pub(crate) const TOO_BUSY: &str = "changes too often to be read";
+
 /// The facts from the catalog that the journals and directories are checked against.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Catalog {
@@ -30,20 +33,27 @@ pub(crate) struct Catalog {
     pub(crate) next_incarnation: Option<u64>,
     /// The catalog's version, if the engine of this release cannot open it.
     pub(crate) unsupported_format_version: Option<u64>,
-    /// The keys of the partitions that have had a directory.
-    partition_keys_with_dirs: Vec<u64>,
+    /// The keys and incarnations of the partitions that have had a directory, sorted by key.
+    partitions_with_dirs: Vec<(u64, u64)>,
 }
 
 impl Catalog {
     /// The partition directories that must exist, relative to the data directory.
     pub(crate) fn expected_partition_dirs(&self) -> impl Iterator<Item = String> {
-        self.partition_keys_with_dirs.iter().copied().map(partition_directory)
+        self.partitions_with_dirs.iter().map(|(key, _)| partition_directory(*key))
+    }
+
+    /// Keeps only the partitions whose directories `earlier` expected too. An engine has neither
+    /// created, purged nor deleted those in between.
+    pub(crate) fn retain_partitions_of(&mut self, earlier: &Catalog) {
+        self.partitions_with_dirs
+            .retain(|it| earlier.partitions_with_dirs.binary_search(it).is_ok());
     }
 
     /// Whether the partition with this key has had a directory. False if the directory is only
     /// created on first use.
     pub(super) fn was_partition_dir_created(&self, key: u64) -> bool {
-        self.partition_keys_with_dirs.binary_search(&key).is_ok()
+        self.partitions_with_dirs.binary_search_by_key(&key, |(key, _)| *key).is_ok()
     }
 }
 
@@ -53,16 +63,9 @@ pub(crate) fn partition_directory(key: u64) -> String {
     names::partition_dir(topic.stream, topic.topic, partition)
 }
 
-/// Reads the catalog at `path`, or describes what is wrong with it. `is_live` means that a running
-/// engine may be writing the file, so the bytes that are read may be inconsistent. Then only the
-/// magic bytes are checked, and an empty `Catalog` is returned.
-pub(crate) fn read(path: &Path, is_live: bool) -> Result<Catalog, String> {
-    let bytes = read_bytes(path)?;
-    // A catalog that changes between two reads has an engine whose lock is not visible.
-    if is_live || bytes != read_bytes(path)? {
-        return Ok(Catalog::default());
-    }
-    query(bytes, read_catalog_tables)
+/// Reads the catalog at `path`, which may be in use, or describes what is wrong with it.
+pub(crate) fn read(path: &Path) -> Result<Catalog, String> {
+    query(read_consistent_copy(path)?, read_catalog_tables)
 }
 
 /// Reads a consistent copy of a catalog that may be in use, by repeating the read until two
@@ -75,7 +78,7 @@ pub(super) fn read_consistent_copy(path: &Path) -> Result<Vec<u8>, String> {
             return Ok(bytes);
         }
     }
-    Err("changes too often to be read".to_owned())
+    Err(TOO_BUSY.to_owned())
 }
 
 fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
@@ -129,7 +132,7 @@ pub(super) fn read_catalog_tables(read: &ReadTransaction) -> Result<Catalog, Box
     let next_incarnation = meta.get(meta::NEXT_INCARNATION)?.map(|next| next.value());
     let journal_count = meta.get(meta::JOURNAL_COUNT)?.map_or(0, |count| count.value());
     let journal_count = u16::try_from(journal_count).map_err(|_| "it has too many journals")?;
-    let created = read_partition_keys_with_dirs(
+    let created = read_partitions_with_dirs(
         read,
         meta.get(meta::CREATED_BELOW)?.map_or(0, |below| below.value()),
     )?;
@@ -137,16 +140,16 @@ pub(super) fn read_catalog_tables(read: &ReadTransaction) -> Result<Catalog, Box
         journal_count,
         next_incarnation,
         unsupported_format_version: None,
-        partition_keys_with_dirs: created,
+        partitions_with_dirs: created,
     })
 }
 
-/// Returns the keys of the partitions whose incarnation is less than `below`, except partitions
-/// that get their directory on first use.
-fn read_partition_keys_with_dirs(
+/// Returns the partitions whose incarnation is less than `below`, except those that get their
+/// directory on first use.
+fn read_partitions_with_dirs(
     read: &ReadTransaction,
     below: u64,
-) -> Result<Vec<u64>, Box<dyn Error>> {
+) -> Result<Vec<(u64, u64)>, Box<dyn Error>> {
     let unmade = match open_table(read, schema::PENDING_DIRECTORIES) {
         Err(TableError::TableDoesNotExist(_)) => None,
         table => Some(table?),
@@ -154,7 +157,7 @@ fn read_partition_keys_with_dirs(
     let mut keys = Vec::new();
     for (key, incarnation) in read_partition_keys_and_incarnations(read)? {
         let unmade = unmade.as_ref().map(|table| table.get(incarnation)).transpose()?.flatten();
-        keys.extend((incarnation < below && unmade.is_none()).then_some(key));
+        keys.extend((incarnation < below && unmade.is_none()).then_some((key, incarnation)));
     }
     Ok(keys)
 }

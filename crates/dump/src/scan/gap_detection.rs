@@ -191,6 +191,11 @@ impl OffsetGapDetector {
         Ok(())
     }
 
+    /// Whether the journal supplies `offset`.
+    pub(crate) fn is_journaled(&self, offset: u64) -> bool {
+        self.journaled_offsets.contains(&offset)
+    }
+
     /// Excludes the offsets before `offset`, which the pass skips on purpose.
     pub(crate) fn skip_before(&mut self, offset: u64) {
         self.selected_offsets.start = self.selected_offsets.start.max(offset);

@@ -255,7 +255,9 @@ pub(crate) struct DataDirFiles {
     pub(crate) clock: TwoSlotRecord<ClockRecord>,
     /// The length of the catalog file, or `None` if it is missing.
     pub(crate) catalog_file_len: Option<u64>,
-    /// The reason why the catalog could not be read.
+    /// Whether the catalog could not be read because it kept changing.
+    pub(crate) is_catalog_busy: bool,
+    /// Any other reason why the catalog could not be read.
     pub(crate) catalog_damage: Option<String>,
     /// The contents of the catalog, or an empty catalog if it could not be read.
     pub(crate) catalog: Catalog,
@@ -350,16 +352,17 @@ pub(crate) fn read_data_dir_files(path: &Path) -> Option<DataDirFiles> {
         // therefore expected, and is not reported as damage.
         let listed = match incomplete.is_some() || is_restoring {
             true => Ok(Catalog::default()),
-            false => catalog::read(&path.join(names::CATALOG_FILE), lock == LockFileState::Held),
+            false => catalog::read(&path.join(names::CATALOG_FILE)),
         };
-        let (catalog, catalog_damage) = (listed.clone().unwrap_or_default(), listed.err());
+        let is_catalog_busy = listed.as_ref().is_err_and(|why| why == catalog::TOO_BUSY);
         DataDirFiles {
             path: path.to_path_buf(),
             lock,
             clock,
             catalog_file_len: catalog_bytes,
-            catalog_damage,
-            catalog,
+            is_catalog_busy,
+            catalog_damage: listed.as_ref().err().filter(|_| !is_catalog_busy).cloned(),
+            catalog: listed.unwrap_or_default(),
             incomplete_backup: incomplete,
         }
     })

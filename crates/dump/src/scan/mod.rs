@@ -17,6 +17,7 @@ pub(crate) mod journal;
 pub(crate) mod merge_newest_first;
 pub(crate) mod metadata_files;
 pub(crate) mod offset_parsing;
+pub(crate) mod partial_batch;
 pub(crate) mod partition_identity;
 pub(crate) mod partition_watcher;
 pub(crate) mod resync;

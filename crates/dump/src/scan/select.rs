@@ -38,6 +38,8 @@ pub(crate) struct Selection {
     pub(crate) partition_end_offsets: Arc<BTreeMap<PathBuf, u64>>,
     /// Whether to ignore a partition's visible start.
     pub(crate) includes_deleted_messages: bool,
+    /// Whether a forward visit includes the intact messages of damaged batches, as new batches.
+    pub(crate) salvages_damaged_batches: bool,
     /// The offsets from the requested start to the partition's visible start, which
     /// [`Selection::for_partition`] has removed from `offsets`.
     pub(crate) deleted_offsets: Range<u64>,
@@ -66,6 +68,7 @@ impl Selection {
             last_messages_count: None,
             partition_end_offsets: Arc::default(),
             includes_deleted_messages: false,
+            salvages_damaged_batches: false,
             deleted_offsets: 0..0,
         }
     }

@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::path::Path;
 
-use corelog_format::Batch;
+use corelog_format::{Batch, Frame};
 
 use crate::failure::{EscapedPath, Failure};
 use crate::output::topic_names::TopicNames;
@@ -12,6 +12,7 @@ use crate::scan::durable_mark::{self, DurableState};
 use crate::scan::gap_detection::{OffsetGapDetector, segment_base_offset_range};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::merge::BacklogMerge;
+use crate::scan::partial_batch;
 use crate::scan::reverse::ReverseWalk;
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
@@ -251,39 +252,80 @@ impl SegmentBatchVisitor<'_> {
         progress: &mut VisitProgress,
         on: &mut OnBatch<'_>,
     ) -> Result<Flow, Failure> {
-        let SegmentBatchVisitor {
-            session,
-            segment,
-            selection,
-            durable,
-            gap_detector: coverage,
-            ..
-        } = self;
+        let SegmentBatchVisitor { segment, selection, durable, .. } = *self;
         let times_rise = durable.has_increasing_timestamps(segment);
         let mut flow = Flow::Continue;
         walk_from(source, expectations, start, &mut |event| {
             let (position, batch) = match event {
+                _ if flow == Flow::Stop => return Ok(Flow::Stop),
                 WalkEvent::Batch { position: at, batch, .. } => (at, batch),
-                WalkEvent::Damage { position: at, .. } => {
-                    if progress.last_damage_position != Some(at)
-                        && !begins_in_deleted_messages(&event, selection)
-                    {
-                        report_segment_damage(session, segment, &event)?;
+                WalkEvent::Damage { position: at, expected_offset, .. } => {
+                    if progress.last_damage_position.replace(at) != Some(at) {
+                        if !begins_in_deleted_messages(&event, selection) {
+                            report_segment_damage(self.session, segment, &event)?;
+                        }
+                        if selection.salvages_damaged_batches {
+                            flow = self.salvage(at, expectations, expected_offset, on)?;
+                        }
                     }
-                    progress.last_damage_position = Some(at);
-                    return Ok(Flow::Continue);
+                    return Ok(flow);
                 }
             };
             let header = *batch.header();
-            coverage.record_batch(session, &header)?;
-            if selection.may_match_batch(&header) {
-                flow = on(session, BatchLocation::in_segment(segment, position), batch)?;
-            }
+            flow = self.visit_batch(position, batch, on)?;
             progress.resume_at = Some(BatchBoundary::after_batch(position, &header));
             let is_last =
                 !segment.is_export && selection.selects_nothing_after_batch(&header, times_rise);
             Ok(if is_last { Flow::Stop } else { flow })
         })?;
+        Ok(flow)
+    }
+
+    fn visit_batch(
+        &mut self,
+        position: u64,
+        batch: Batch<'_>,
+        on: &mut OnBatch<'_>,
+    ) -> Result<Flow, Failure> {
+        self.gap_detector.record_batch(self.session, batch.header())?;
+        match self.selection.may_match_batch(batch.header()) {
+            true => on(self.session, BatchLocation::in_segment(self.segment, position), batch),
+            false => Ok(Flow::Continue),
+        }
+    }
+
+    /// Visits the intact messages of the consecutive damaged batches from `position` on, unless the
+    /// journal has those batches.
+    fn salvage(
+        &mut self,
+        mut position: u64,
+        expectations: SegmentExpectations,
+        mut expected_offset: Option<u64>,
+        on: &mut OnBatch<'_>,
+    ) -> Result<Flow, Failure> {
+        let mut source = self.segment.open(self.session.file_access)?;
+        let mut flow = Flow::Continue;
+        while let Some(batch) = partial_batch::read_with_intact_header(&mut source, position)? {
+            let header = batch.header();
+            let intact = Vec::from_iter(batch.frames().filter_map(|it| Frame::whole(it.bytes())));
+            let is_expected = expectations.is_export_file
+                || expectations.partition_id.is_none_or(|id| id == header.partition_id)
+                    && expected_offset.is_none_or(|offset| offset == header.base_offset);
+            if !is_expected
+                || intact.len() == header.message_count as usize
+                || self.gap_detector.is_journaled(header.base_offset)
+            {
+                break;
+            }
+            partial_batch::for_each_run(header, &intact, |run| {
+                if flow == Flow::Continue {
+                    flow = self.visit_batch(position, run, on)?;
+                }
+                Ok(())
+            })?;
+            position += header.batch_length;
+            expected_offset = header.end_offset();
+        }
         Ok(flow)
     }
 

@@ -156,6 +156,41 @@ fn a_lost_partition_directory_is_a_fault_until_the_loss_is_accepted() {
 }
 
 #[test]
+fn a_lost_partition_directory_is_a_fault_while_the_engine_runs() {
+    let scratch = populated_data_dir();
+    let engine = Engine::builder(scratch.path()).shards(1).open().unwrap();
+    let client = engine.client();
+    client.catalog().create_topic("s", "new", TopicConfig::default()).wait().unwrap();
+    let mut batch = BatchBuilder::new();
+    batch.push(Message::new(&[1; 100_000])).unwrap();
+    client
+        .append_blocking(PartitionId::new(0, 1, 0), batch.finish().unwrap(), Ack::Durable)
+        .unwrap();
+    verify(scratch.path(), 0);
+    for dir in ["streams/0/topics/1/partitions/0", PARTITION_DIR] {
+        fs::remove_dir_all(scratch.path().join(dir)).unwrap();
+        expect_fault(&scratch, dir);
+    }
+}
+
+/// The lock of a running engine also seems to be held in a btrfs snapshot of its directory, because
+/// the files there have the same inode numbers.
+#[test]
+fn a_directory_whose_lock_is_held_is_checked_like_any_other() {
+    let scratch = populated_data_dir();
+    let lock = fs::File::open(scratch.path().join("LOCK")).unwrap();
+    lock.lock().unwrap();
+    verify(scratch.path(), 0);
+    let path = scratch.path().join("catalog.redb");
+    let intact = fs::read(&path).unwrap();
+    fs::write(&path, [&intact[..4096], &vec![7; intact.len() - 4096]].concat()).unwrap();
+    verify(scratch.path(), 1);
+    fs::write(&path, intact).unwrap();
+    fs::remove_dir_all(scratch.path().join(PARTITION_DIR)).unwrap();
+    expect_fault(&scratch, PARTITION_DIR);
+}
+
+#[test]
 fn an_unused_partition_of_a_journaled_engine_needs_no_directory() {
     let scratch = populated_data_dir();
     let builder =

@@ -62,13 +62,13 @@ fn an_export_with_gaps_or_repeats_is_read_whole() {
     let scratch = ScratchDir::new();
     let topic = write_topic(&scratch);
     let file = scratch.write_file("export", &extract_raw_bytes(&["--grep", "0-2|1-0|2-3"], &topic));
-    assert_eq!(shown_payloads(&[], &file, 0), "0-2 0-3 1-0 1-1 2-2 2-3");
+    assert_eq!(shown_payloads(&[], &file, 0), "0-2 1-0 2-3");
     assert!(dump(with_path(&["hex", "--offset", "0"], &file)).expect_exit(0).out.contains("1-0"));
     let twice = scratch.write_file(
         "twice",
         &extract_raw_bytes(&["--offset", "2", file.to_str().unwrap()], &topic),
     );
-    assert_eq!(shown_payloads(&["--offset", "3"], &twice, 0), "0-3 2-3 0-3 1-3 2-3");
+    assert_eq!(shown_payloads(&["--offset", "2"], &twice, 0), "0-2 0-2 1-2 2-2");
 }
 
 #[test]

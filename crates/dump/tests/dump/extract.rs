@@ -28,12 +28,12 @@ fn extracted_batches_form_a_valid_segment() {
     fs::create_dir(&dir).expect("created");
     let name = dir.to_str().expect("UTF-8");
     let output = extract(&["--offset", "30..1100", "-o", name], &real).expect_exit(0);
-    // Whole batches are extracted, and the file is named after the first batch's offset.
-    let path = dir.join("00000000000000000001.log");
-    assert!(output.out.is_empty() && output.err.contains("00000000000000000001.log"), "{output:?}");
+    // The file is named after the first offset.
+    let path = dir.join("00000000000000000030.log");
+    assert!(output.out.is_empty() && output.err.contains("00000000000000000030.log"), "{output:?}");
     let report = verify_single_segment(&path, 0);
-    assert_eq!(report["first_offset"], 1);
-    assert!(report["last_offset"].as_u64().expect("a number") >= 1099);
+    assert_eq!(report["first_offset"], 30);
+    assert_eq!(report["last_offset"], 1099);
     assert!(fs::read(&path).expect("read") == extract_raw(&["--offset", "30..1100"], &real));
     // An existing file is never overwritten.
     let before = fs::read(&path).expect("read");
@@ -52,12 +52,71 @@ fn gaps_between_extracted_batches_are_reported() {
     let path = Segment::new(0, 0, &[2, 2, 2, 2]).write(&scratch, "p");
     let bytes = fs::read(&path).expect("read");
     let segment = Segment::new(0, 0, &[2, 2, 2, 2]);
-    let args = ["extract", "--id", "0", "--id", "6", path.to_str().expect("UTF-8")];
+    let args = [
+        "extract",
+        "--id",
+        "0",
+        "--id",
+        "1",
+        "--id",
+        "6",
+        "--id",
+        "7",
+        path.to_str().expect("UTF-8"),
+    ];
     let output = dump_command().args(args).output().expect("it runs");
     assert_eq!(output.status.code(), Some(0));
     let (first, last) = (segment.batch_ranges[0].clone(), segment.batch_ranges[3].clone());
     assert!(output.stdout == [&bytes[first], &bytes[last]].concat());
     assert!(String::from_utf8_lossy(&output.stderr).contains("do not follow"));
+}
+
+/// The messages that `extract` selects, with all their fields except their position in the file.
+fn extracted_messages(flags: &[&str], path: &Path, code: i32) -> Vec<serde_json::Value> {
+    let args = [&["--format", "ndjson"], flags].concat();
+    let mut rows = extract(&args, path).expect_exit(code).json_lines();
+    rows.iter_mut().for_each(|row| row["batch_position"] = 0.into());
+    rows
+}
+
+#[test]
+fn a_raw_export_holds_exactly_the_selected_messages() {
+    let (real, scratch) = (iggy_fixture_partition(), ScratchDir::new());
+    for flags in [["--offset", "30..1100"], ["--grep", "a"], ["--not-grep", "a"], ["--tail", "3"]] {
+        let selected = extracted_messages(&flags, &real, 0);
+        let export = scratch.write_file("export", &extract_raw(&flags, &real));
+        assert!(
+            !selected.is_empty() && extracted_messages(&[], &export, 0) == selected,
+            "{flags:?}"
+        );
+        verify_single_segment(&export, 0);
+    }
+}
+
+#[test]
+fn the_intact_messages_of_damaged_batches_are_exported() {
+    let scratch = ScratchDir::new();
+    let mut segment = Segment::new(0, 0, &[]);
+    for batch in 0..4 {
+        segment.push_batch(0, &[0, 1, 2].map(|n| format!("<{}>", 3 * batch + n).into_bytes()));
+    }
+    let mut expected = extracted_messages(&[], &segment.write(&scratch, "p"), 0);
+    for payload in [b"<4>", b"<6>"] {
+        let at = segment.bytes.windows(3).position(|it| it == payload).expect("it is stored");
+        segment.bytes[at] ^= 1;
+    }
+    expected.retain(|row| row["offset"] != 4 && row["offset"] != 6);
+    let log = segment.write(&scratch, "p");
+    let (dir, export) = (log.parent().expect("a directory"), scratch.path().join("export"));
+    let output = extract(&["-o", export.to_str().expect("UTF-8")], dir).expect_exit(1);
+    assert!(output.err.contains("4 to 4 are") && output.err.contains("6 to 6 are"), "{output:?}");
+    assert_eq!(extracted_messages(&[], &export, 0), expected);
+    assert_eq!(extracted_messages(&[], dir, 1), expected);
+
+    // The offsets and times of messages depend on their batch's header.
+    segment.bytes[segment.batch_ranges[1].start + 16] ^= 1;
+    let rows = extracted_messages(&["--offset", "3..6"], &segment.write(&scratch, "p"), 1);
+    assert!(rows.is_empty(), "{rows:?}");
 }
 
 #[test]

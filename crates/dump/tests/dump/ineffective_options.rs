@@ -54,9 +54,7 @@ fn extract_reports_options_that_its_format_cannot_honour() {
     let log = Segment::new(0, 0, &[3, 3]).write(&scratch, "p");
     let err =
         |flags: &[&str]| dump(with_path(&[&["extract"], flags].concat(), &log)).expect_exit(0).err;
-    assert!(err(&["--offset", "1..4"]).contains("3 messages outside the selection"));
-    assert!(err(&["--tail", "2"]).contains("1 message outside the selection"));
-    assert_eq!(err(&["--offset", "3.."]), "");
+    assert_eq!(err(&["--offset", "1..4"]), "");
     let dir = scratch.path().to_str().unwrap();
     assert!(err(&["--format", "ndjson", "-o", dir]).contains("pass a file name"));
 }

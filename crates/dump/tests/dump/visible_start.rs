@@ -101,7 +101,10 @@ fn readers_begin_at_the_start() {
     assert_eq!(offsets(&output), [10, 11]);
     assert!(output.err.contains("offsets 2 to 9 are no longer retained"), "{output:?}");
     assert_eq!(run("show --offset 9..10", &dir, 0).out, "");
-    assert!(run("extract", &dir, 0).err.contains("1 message outside the selection"));
+    let elsewhere = ScratchDir::new();
+    let export = elsewhere.path().join("export");
+    run(&format!("extract -o {}", export.display()), &dir, 0);
+    assert_eq!(offsets(&run("show --messages --ndjson", &export, 0)), Vec::from_iter(10..18));
 }
 
 #[test]

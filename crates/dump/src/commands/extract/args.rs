@@ -10,7 +10,7 @@ use crate::output::rows::PayloadEncoding;
 
 /// Export the selection as raw batches or NDJSON messages, or pipe its payloads to a command.
 ///
-/// The raw format copies every batch that contains a selected message unchanged; consecutive
+/// The raw format holds only the selected messages, with their offsets and times; consecutive
 /// batches form a valid segment file. Only corelog-dump can read an export whose batches are not
 /// consecutive. --pipe runs COMMAND once in a shell, writes all payloads to
 /// its standard input and passes its output through. Extraction stops if the command closes its
@@ -59,7 +59,7 @@ pub(crate) struct ExtractArgs {
 /// What is copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ExtractFormat {
-    /// Batches exactly as stored.
+    /// Batches as in a segment.
     Raw,
     /// One line of JSON per message.
     Ndjson,

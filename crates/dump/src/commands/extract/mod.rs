@@ -1,5 +1,4 @@
-//! `extract`: copies the selection as whole batches or as NDJSON, or pipes its payloads to a
-//! command.
+//! `extract`: copies the selection as batches or as NDJSON, or pipes its payloads to a command.
 
 pub(crate) mod args;
 mod pipe;
@@ -8,7 +7,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
-use corelog_format::segment_file_name;
+use corelog_format::{Batch, segment_file_name};
 
 use crate::commands::extract::args::{ExtractFormat, PayloadFraming};
 use crate::commands::show::last_messages::visit_oldest_first;
@@ -16,7 +15,7 @@ use crate::failure::{EscapedPath, Failure};
 use crate::output::destination;
 use crate::output::rows::{self, PayloadEncoding, RowFormat};
 use crate::output::style::Style;
-use crate::output::units::PluralizedCount;
+use crate::scan::partial_batch;
 use crate::scan::select::Selection;
 use crate::scan::walk::Flow;
 use crate::session::Session;
@@ -43,6 +42,8 @@ pub(crate) fn run(
     selection: &Selection,
     target: ExtractDestination,
 ) -> Result<(), Failure> {
+    let salvages_damaged_batches = selection.last_messages_count.is_none();
+    let selection = &Selection { salvages_damaged_batches, ..selection.clone() };
     match target {
         ExtractDestination::Pipe { command, framing } => {
             pipe::pipe_payloads(session, partitions, selection, &command, framing)
@@ -71,8 +72,8 @@ pub(crate) fn run(
     }
 }
 
-/// Copies whole batches. Warns if the output includes unselected messages or is not a valid
-/// segment.
+/// Copies the batches that are selected in full, and encodes the selected parts of others anew.
+/// Reports an output that is not a valid segment.
 fn copy_batches(
     session: &mut Session,
     partitions: &[Partition],
@@ -80,29 +81,25 @@ fn copy_batches(
     mut output: OutputWriter,
 ) -> Result<(), Failure> {
     let mut previous = None;
-    let (mut gaps, mut unselected) = (0u64, 0u64);
+    let mut gaps = 0u64;
     visit_oldest_first(session, partitions, selection, &mut |session, at, batch| {
-        let header = batch.header();
-        let selected = selection.messages(&batch, at.start_offset).count() as u64;
-        if selected > 0 {
+        let mut write = |batch: Batch<'_>| {
+            let header = batch.header();
             if previous.replace(*header).is_some_and(|it| !export::are_consecutive(&it, header)) {
                 gaps += 1;
                 if gaps == 1 {
                     output.create_export_marker_file()?;
                 }
             }
-            unselected += u64::from(header.message_count).saturating_sub(selected);
-            output.write(session, header.base_offset, batch.bytes())?;
+            output.write(session, header.base_offset, batch.bytes())
+        };
+        let selected = Vec::from_iter(selection.messages(&batch, at.start_offset));
+        match selected.len() == batch.header().message_count as usize {
+            true => write(batch)?,
+            false => partial_batch::for_each_run(batch.header(), &selected, write)?,
         }
         Ok(Flow::Continue)
     })?;
-    if unselected > 0 {
-        session.print_diagnostic(format_args!(
-            "warning: whole batches are copied, so the output includes {} outside the selection; \
-             use --format ndjson for an exact one",
-            PluralizedCount(unselected, "message")
-        ))?;
-    }
     if gaps > 0 {
         session.print_diagnostic(format_args!(
             "{gaps} of the batches do not follow the previous one, so the output is not a valid \

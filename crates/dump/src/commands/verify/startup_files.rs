@@ -1,5 +1,6 @@
 //! Checks the files that a broker reads at startup, besides the partitions and the journals.
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Display};
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -17,6 +18,7 @@ use serde::Serialize;
 
 use super::verdicts::verdicts;
 use crate::failure::{EscapedPath, Failure};
+use crate::scan::catalog::{self, Catalog};
 use crate::scan::journal::file::Journal;
 use crate::scan::metadata_files::{self, DataDirFiles, is_partition_dir_lost};
 use crate::scan::walk::Verdict;
@@ -138,18 +140,28 @@ pub(super) fn check_startup_files(
         fault(CATALOG_FILE, &format!("has version {version}; use the release that wrote it"));
     }
     let newest = journals.iter().filter_map(|it| Some(it.ring.records.last()?.incarnation)).max();
-    if newest.zip(data_dir.catalog.next_incarnation).is_some_and(|(newest, next)| newest >= next) {
-        let remedy =
-            "put back the current one, or on a single node run `corelog-broker rebuild-catalog`";
-        fault(CATALOG_FILE, &format!("is older than the journals; {remedy}"));
-    }
-    for dir in data_dir
-        .catalog
-        .expected_partition_dirs()
-        .filter(|dir| is_partition_dir_lost(&data_dir.path.join(dir)))
-    {
-        let remedy = "mount or restore it, or accept its loss with `corelog-broker losses`";
-        fault(&dir, &format!("is missing or empty; {remedy}"));
+    let is_outdated = |catalog: &Catalog| {
+        newest.zip(catalog.next_incarnation).is_some_and(|(newest, next)| newest >= next)
+    };
+    let expected = data_dir.catalog.expected_partition_dirs();
+    let lost =
+        BTreeSet::from_iter(expected.filter(|dir| is_partition_dir_lost(&data_dir.path.join(dir))));
+    let catalog_path = data_dir.path.join(CATALOG_FILE);
+    if data_dir.is_catalog_busy {
+        session.report_failure(Failure::unusable_path(&catalog_path, catalog::TOO_BUSY))?;
+    } else if is_outdated(&data_dir.catalog) || !lost.is_empty() {
+        // A running engine commits a change before it carries it out, so the present catalog
+        // explains whatever the engine has done meanwhile.
+        let mut now = catalog::read(&catalog_path).unwrap_or_else(|_| data_dir.catalog.clone());
+        now.retain_partitions_of(&data_dir.catalog);
+        if is_outdated(&now) {
+            let remedy = "put back the current one, or on a single node run `corelog-broker rebuild-catalog`";
+            fault(CATALOG_FILE, &format!("is older than the journals; {remedy}"));
+        }
+        for dir in now.expected_partition_dirs().filter(|dir| lost.contains(dir)) {
+            let remedy = "mount or restore it, or accept its loss with `corelog-broker losses`";
+            fault(&dir, &format!("is missing or empty; {remedy}"));
+        }
     }
     for StartupFileCheck { file, bytes_max, validate_contents: check, remedy } in STARTUP_FILES {
         let file = &file.join("/");
