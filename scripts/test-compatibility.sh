@@ -19,6 +19,7 @@ work=$PWD/target/compatibility
 release=3dbff9ce # 0.1.6
 # The named breaks since that release: FAILED CHECK|TEXT IN ITS LOG|TEXT IN CHANGELOG.md
 breaks=(
+  'manual: three_hosts|allow_plaintext|CORELOG_ALLOW_PLAINTEXT=true'
   'interface: default of direct_io|direct_io|--direct-io required'
 )
 

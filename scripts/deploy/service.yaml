@@ -17,3 +17,5 @@ services:
       nofile: 65536
     environment:
       CORELOG_ROOT_PASSWORD_FILE: /run/secrets/root-password
+      # The port is published on loopback. With HOST_IP, set CORELOG_TLS_CERT and CORELOG_TLS_KEY instead.
+      CORELOG_ALLOW_PLAINTEXT: "true"

@@ -52,8 +52,8 @@ pub struct Config {
     pub data: PathBuf,
     /// Where clients connect, over TCP. Port 0 lets the kernel choose. Default 127.0.0.1:8090.
     pub listen: SocketAddr,
-    /// The root user's password. `None`, the default, uses the stored password, or generates one if
-    /// none is stored.
+    /// The root user's password. It applies at the first start, and whenever this value has changed.
+    /// `None`, the default, uses the stored password, or generates one if none is stored.
     pub password: Option<RootPassword>,
     /// The number of shards. `None`, the default, means one per CPU.
     pub shards: Option<usize>,
@@ -113,6 +113,8 @@ pub struct Config {
     pub tls_cert: Option<PathBuf>,
     /// A PEM file with the unencrypted private key. Default `None`.
     pub tls_key: Option<PathBuf>,
+    /// Allows `listen` to be beyond loopback without TLS. Default false.
+    pub allow_plaintext: bool,
     /// Tiered storage. Off by default.
     pub tier: TierOptions,
     /// How long a poll waits for the object store before it fails. Default 10 s.
@@ -158,6 +160,7 @@ impl Config {
             open_lazily: None,
             tls_cert: None,
             tls_key: None,
+            allow_plaintext: false,
             tier: TierOptions::default(),
             tier_poll_timeout: Duration::from_secs(10),
             scrub_every: ScrubOptions::default().every,
@@ -169,6 +172,12 @@ impl Config {
 
     pub(crate) fn load_certificate(&self) -> Result<Option<Certificate>, TlsError> {
         Certificate::load(self.tls_cert.as_deref(), self.tls_key.as_deref())
+    }
+
+    /// Whether other hosts could connect without TLS, although that is not allowed.
+    pub(crate) fn exposes_plaintext(&self) -> bool {
+        let is_local = self.listen.ip().to_canonical().is_loopback();
+        !is_local && self.tls_cert.is_none() && !self.allow_plaintext
     }
 
     pub(crate) fn engine_builder(&self, mut resources: Resources) -> EngineBuilder {
@@ -253,6 +262,12 @@ pub enum StartError {
     /// The certificate or its key cannot be used.
     #[error("{0}")]
     Tls(#[source] TlsError),
+    /// The address for clients is beyond loopback, and neither TLS nor `allow_plaintext` is set.
+    #[error(
+        "listening on {0} without TLS would expose passwords and messages; set tls_cert and \
+         tls_key, or on a trusted network allow_plaintext (CORELOG_ALLOW_PLAINTEXT=true)"
+    )]
+    Plaintext(SocketAddr),
     /// The object store cannot be set up.
     #[error("{0}")]
     Tier(#[source] corelog_tier::OpenError),
@@ -278,6 +293,9 @@ impl Broker {
         let tls = config.load_certificate().map_err(StartError::Tls)?.map(Arc::new);
         let credentials =
             cluster::validate_and_load_credentials(&config).map_err(StartError::Cluster)?;
+        if config.exposes_plaintext() {
+            return Err(StartError::Plaintext(config.listen));
+        }
         let tier = config.tier.open().map_err(StartError::Tier)?;
         let mut changes = if config.raise_soft_limits { raise_soft_limits() } else { Vec::new() };
         let mut resources = Resources::detect();
@@ -319,7 +337,7 @@ impl Broker {
         let is_new = data_location::is_new_data_dir(&config.data);
         let engine = private_dir::create_and_fill(
             &config.data,
-            private_dir::DATA_DIR_MODE,
+            corelog::durable::DATA_DIR_MODE,
             OpenError::Directory,
             || builder.open(),
         )
@@ -338,15 +356,17 @@ impl Broker {
         let mut hasher = Hasher::default();
         // Load the users first, so that a failed start does not store a generated password that was
         // never shown.
-        let table = users::file::load(&config.data).map_err(StartError::Users)?;
+        let mut table = users::file::load(&config.data).map_err(StartError::Users)?;
         // All members of a cluster share one replicated root password, so a member ignores the
         // configured one. If a member's password file is lost, it uses a temporary password until
-        // it has recovered the file from the cluster.
+        // it has recovered the file from the cluster. That is never a superseded one.
         let is_lost = !config.data.join(credentials::FILE_NAME).exists();
-        let given = config.password.as_ref().filter(|_| !is_member || is_lost);
-        let root_password = credentials::resolve_root_password(&config.data, given, &mut hasher)
-            .map_err(StartError::Password)?;
-        let ignored = config.password.as_ref().filter(|_| is_member);
+        let may_apply = !is_member || is_lost && table.superseded_root_password().is_none();
+        let given = config.password.as_ref().filter(|_| may_apply);
+        let root_password =
+            credentials::resolve_root_password(&config.data, given, &mut table, &mut hasher)
+                .map_err(StartError::Password)?;
+        let ignored = config.password.as_ref().filter(|_| !root_password.is_configured);
         if ignored.is_some_and(|ignored| !hasher.verify(Some(&root_password.hash), ignored.bytes()))
         {
             EventLogger::default().log_configured_password_ignored();

@@ -11,7 +11,7 @@ use corelog::format::names;
 use corelog::repair::ScrubReport;
 use corelog::streams::{AdoptedTopic, rebuild_catalog};
 use corelog::tier::{Adjustment, HandOverProgress, OnDivergence, RestoredLog};
-use corelog_broker::config::{self, ConfigError, Settings, UnknownVariable};
+use corelog_broker::config::{self, ConfigError, Settings};
 use corelog_broker::{
     Broker, Config, LogFormat, PASSWORD_VARIABLE, administer, back_up, back_up_self_contained,
     log_to_stderr,
@@ -29,22 +29,13 @@ static ALLOCATOR: corelog::machine::HugePageAlloc = corelog::machine::HugePageAl
 const USAGE_EXIT_CODE: u8 = 2;
 
 fn main() -> ExitCode {
-    let mut unknown = UnknownVariable::among(std::env::vars_os().map(|(name, _)| name));
-    let code = configure_and_run(&mut unknown);
-    // Report the unknown variables that were not logged because no logger was started.
-    for variable in unknown {
-        print_warning(&variable);
-    }
-    code
-}
-
-fn configure_and_run(unknown_variables: &mut Vec<UnknownVariable>) -> ExitCode {
-    let settings = match config::read(std::env::args_os(), |name| std::env::var_os(name)) {
-        Ok(settings) => settings,
+    let names = config::check_variable_names(std::env::vars_os().map(|(name, _)| name));
+    let settings = match (config::read(std::env::args_os(), |name| std::env::var_os(name)), names) {
         // This also prints the help and the version, to standard output and with status 0.
-        Err(ConfigError::Flags(error)) => error.exit(),
-        Err(ConfigError::Document(text)) => return print(&text),
-        Err(error) => return exit_with_error(&error, USAGE_EXIT_CODE),
+        (Err(ConfigError::Flags(error)), _) => error.exit(),
+        (Err(ConfigError::Document(text)), _) => return print(&text),
+        (_, Err(error)) | (Err(error), _) => return exit_with_error(&error, USAGE_EXIT_CODE),
+        (Ok(settings), Ok(())) => settings,
     };
     // When the broker is about to serve, `serve` logs these warnings instead, so that they appear
     // in the configured log format.
@@ -66,7 +57,7 @@ fn configure_and_run(unknown_variables: &mut Vec<UnknownVariable>) -> ExitCode {
     if settings.print {
         return print(&settings.printed());
     }
-    match run_command(settings, unknown_variables) {
+    match run_command(settings) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => exit_with_error(&*error, 1),
     }
@@ -344,10 +335,7 @@ fn confirm(question: &str) -> bool {
         && answer.trim().eq_ignore_ascii_case("yes")
 }
 
-fn run_command(
-    mut settings: Settings,
-    unknown_variables: &mut Vec<UnknownVariable>,
-) -> Result<(), Box<dyn std::error::Error>> {
+fn run_command(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
     if let Some(config) = settings.rebuild.take() {
         return run_rebuild_catalog(&settings.broker.data, config);
     }
@@ -384,7 +372,6 @@ fn run_command(
         return run_tier_take_over(&settings.broker, on_divergence);
     }
     let log = log_to_stderr(settings.log_level, settings.log_format)?;
-    unknown_variables.drain(..).for_each(|variable| variable.log());
     let back_up = if settings.self_contained { back_up_self_contained } else { back_up };
     let result = match &settings.backup {
         Some(to) => with_progress_among_logs("backup", settings.log_format, || {

@@ -7,9 +7,6 @@ use std::path::{Path, PathBuf};
 use corelog::durable;
 use corelog::error::{IoError, IoOp};
 
-/// The mode of a new data directory, before the umask.
-pub(crate) const DATA_DIR_MODE: u32 = 0o750;
-
 /// Returns the mode for a new copy of `data`. The group gets no more access than it has to the
 /// original, and other users get none.
 pub(crate) fn mode_for_backup_dir(data: &Path) -> u32 {

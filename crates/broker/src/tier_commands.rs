@@ -64,7 +64,7 @@ fn restore_with(
         let tier = config.tier.open()?.ok_or(RestoreError::NoTier)?;
         private_dir::create_and_fill(
             &config.data,
-            private_dir::DATA_DIR_MODE,
+            corelog::durable::DATA_DIR_MODE,
             engine::RestoreError::Io,
             || fill(&tier),
         )

@@ -9,6 +9,7 @@ use corelog::machine::usable_cpus;
 
 use super::options::option_index_of;
 use super::{ConfigError, Settings};
+use crate::StartError;
 
 /// The engine's limit on the number of shards.
 const SHARDS_MAX: usize = 1024;
@@ -81,6 +82,9 @@ impl Settings {
             && (listen == metrics || listen.ip().is_unspecified() || metrics.ip().is_unspecified())
         {
             return Err(format!("listen ({listen}) and metrics ({metrics}) need different ports"));
+        }
+        if (self.runs_server || self.print) && config.exposes_plaintext() {
+            return Err(StartError::Plaintext(listen).to_string());
         }
         match config.data.read_dir() {
             Err(error) if error.kind() == ErrorKind::NotADirectory => {

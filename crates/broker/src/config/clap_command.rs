@@ -13,7 +13,8 @@ pub(super) const PROGRAM: &str = "corelog-broker";
 
 const SERVER_LONG_HELP: &str = "\
 The root user is \"iggy\". Set its password with CORELOG_ROOT_PASSWORD or --root-password-file; a hash \
-is stored in the data directory. If no password is set or stored, one is generated and printed once \
+is stored in the data directory. After a client has changed the password, only a new value replaces \
+it. If no password is set or stored, one is generated and printed once \
 to standard error. Manage other users, permissions and tokens with an Iggy client, such as \
 `iggy user create`.
 

@@ -41,7 +41,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use read::read;
-pub use unknown_env_vars::UnknownVariable;
+pub use unknown_env_vars::check_variable_names;
 
 use crate::{Config, LogFormat, LogLevel};
 
@@ -135,7 +135,7 @@ pub enum ConfigError {
     /// No data directory is configured.
     #[error("no data directory: set --data, CORELOG_DATA, or `data` in the --config file")]
     NoData,
-    /// An option is out of range or conflicts with others.
+    /// An option is unknown, is out of range or conflicts with others.
     #[error("{0}")]
     Invalid(String),
 }

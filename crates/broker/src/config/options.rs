@@ -66,7 +66,7 @@ impl OptionSpec {
 /// the last heading that matches.
 pub(super) const HELP_HEADINGS: [(&str, &str); 9] = [
     ("Options", ""),
-    ("Security", "root_ tls_"),
+    ("Security", "root_ tls_ allow_"),
     ("Storage", "acknowledge sync_ journal scrub_ retention_"),
     ("Tiered storage", "tier"),
     ("Cluster", "cluster_"),
@@ -182,6 +182,8 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "PEM certificate chain; with --tls-key, clients must use TLS. Both reload when they change"),
     option!("tls_key", "FILE", Option<PathBuf>, broker.tls_key,
         "PEM private key of --tls-cert, unencrypted"),
+    option!("allow_plaintext", "BOOL", bool, broker.allow_plaintext,
+        "Listen beyond loopback without TLS, so that passwords and messages cross the network unencrypted"),
     option!("metrics", "ADDRESS" or "off", Option<SocketAddr>, broker.metrics,
         "Address to serve /metrics, /health and the other probes on over HTTP; disabled if unset"),
     option!("metrics_topics", "N", usize, broker.metrics_topics,

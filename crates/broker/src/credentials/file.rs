@@ -4,6 +4,7 @@
 //! | --- | --- | --- |
 //! | yes | none, or a different one | the configured password, which is then stored |
 //! | yes | the same | that password |
+//! | yes, but a client has changed it since | yes | the stored password |
 //! | no | yes | the stored password |
 //! | no | no | a generated password, which is stored and shown once |
 
@@ -15,6 +16,7 @@ use corelog::format::names;
 use super::hash::{Hasher, parse};
 use crate::private_file;
 use crate::root_user::RootPassword;
+use crate::users::{self, UserTable};
 
 /// The file's name in the data directory.
 pub(crate) const PASSWORD_HASH_FILE_NAME: &str = names::ROOT_PASSWORD_FILE;
@@ -37,18 +39,22 @@ pub(crate) struct ResolvedPassword {
     pub(crate) hash: String,
     /// The password, if it was just generated and has not been shown yet.
     pub(crate) generated: Option<RootPassword>,
+    /// Whether it is the configured password.
+    pub(crate) is_configured: bool,
     /// Whether it replaced a different stored password.
     pub(crate) replaced_stored_password: bool,
 }
 
-/// Determines the root password from `given`, the configured one, and from the stored hash. The
-/// data directory must exist and be locked by this process.
+/// Determines the root password from `given`, the configured one, and from the stored hash. If
+/// `given` applies, the superseded password is removed from `table`. The data directory must exist
+/// and be locked by this process.
 ///
 /// # Errors
 /// The stored hash cannot be read, or the new one cannot be stored.
 pub(crate) fn resolve_root_password(
     data: &Path,
     given: Option<&RootPassword>,
+    table: &mut UserTable,
     hasher: &mut Hasher,
 ) -> Result<ResolvedPassword, PasswordFileError> {
     let path = data.join(PASSWORD_HASH_FILE_NAME);
@@ -61,33 +67,29 @@ pub(crate) fn resolve_root_password(
         Err(error) => return Err(failed("read", error)),
     };
     let invalid = || PasswordFileError(PasswordFileErrorKind::Invalid(path.clone()));
-    let (password, is_generated, is_changed) = match (given, stored) {
-        (None, Some(stored)) => {
-            let hash = stored.ok_or_else(invalid)?;
-            return Ok(ResolvedPassword { hash, generated: None, replaced_stored_password: false });
-        }
-        (Some(given), Some(Some(hash))) => {
-            if hasher.verify(Some(&hash), given.bytes()) {
-                return Ok(ResolvedPassword {
-                    hash,
-                    generated: None,
-                    replaced_stored_password: false,
-                });
-            }
-            (given.clone(), false, true)
-        }
-        (Some(given), stored) => (given.clone(), false, stored.is_some()),
-        (None, None) => {
-            let generated = RootPassword::generated().map_err(|error| failed("generate", error))?;
-            (generated, true, false)
+    let superseded = table.superseded_root_password().filter(|_| matches!(stored, Some(Some(_))));
+    let given =
+        given.filter(|it| !superseded.is_some_and(|old| hasher.verify(Some(old), it.bytes())));
+    let generated = (given.is_none() && stored.is_none()).then(RootPassword::generated);
+    let generated = generated.transpose().map_err(|error| failed("generate", error))?;
+    let (hash, replaced_stored_password) = match (given.or(generated.as_ref()), stored) {
+        (None, stored) => (stored.flatten().ok_or_else(invalid)?, false),
+        (Some(it), Some(Some(hash))) if hasher.verify(Some(&hash), it.bytes()) => (hash, false),
+        (Some(password), stored) => {
+            let hash = hasher.hash(password.bytes()).map_err(|error| failed("hash", error))?;
+            store_root_password_hash(data, &hash).map_err(|error| failed("store", error))?;
+            (hash, stored.is_some())
         }
     };
-    let hash = hasher.hash(password.bytes()).map_err(|error| failed("hash", error))?;
-    store_root_password_hash(data, &hash).map_err(|error| failed("store", error))?;
+    if given.is_some() && table.root_mut().superseded_password.take().is_some() {
+        private_file::replace(data, users::file::NAME, &users::file::encode(table))
+            .map_err(|error| failed("store", error))?;
+    }
     Ok(ResolvedPassword {
         hash,
-        generated: is_generated.then_some(password),
-        replaced_stored_password: is_changed,
+        generated,
+        is_configured: given.is_some(),
+        replaced_stored_password,
     })
 }
 
@@ -119,7 +121,8 @@ mod tests {
         data: &Path,
         given: Option<&RootPassword>,
     ) -> Result<ResolvedPassword, PasswordFileError> {
-        super::resolve_root_password(data, given, &mut Hasher::default())
+        let mut table = users::file::load(data).unwrap();
+        super::resolve_root_password(data, given, &mut table, &mut Hasher::default())
     }
 
     impl ResolvedPassword {

@@ -76,7 +76,6 @@ pub(crate) struct EventLogger {
     tls_ca_certificate: RateLimiter,
     tls_expiring: RateLimiter,
     tls_expired: RateLimiter,
-    variable_unknown: RateLimiter,
     option_ignored: RateLimiter,
 }
 
@@ -101,7 +100,8 @@ impl EventLogger {
             password_ignored,
             WARN,
             {},
-            "the configured root password differs from the cluster's and is ignored; `corelog-broker cluster reset-password` sets it"
+            "the configured root password is outdated and is ignored; to reset the password, configure a \
+             new one, or in a cluster run `corelog-broker cluster reset-password`"
         );
     }
 
@@ -193,11 +193,6 @@ impl EventLogger {
     pub(crate) fn log_tls_expired(&self, path: &Path, expiry: &dyn Display) {
         log_event!(self, tls_expired, ERROR, { path = %path.display(), expiry = %expiry, },
             "the TLS certificate or its issuer has expired, so clients cannot connect; renew the files");
-    }
-
-    pub(crate) fn log_unknown_env_var(&self, variable: &str, suggestion: Option<&str>) {
-        log_event!(self, variable_unknown, WARN, { variable, suggestion, },
-            "this environment variable is ignored; see corelog-broker --help");
     }
 
     pub(crate) fn log_option_ignored(&self, why: &str) {

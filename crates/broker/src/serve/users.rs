@@ -66,6 +66,7 @@ async fn create(server: &ShardServer, session: &Session, body: &[u8]) -> Handler
         created_us: now_us(),
         is_active,
         password: hash_password(server, password).await?,
+        superseded_password: None,
         permissions,
         tokens: Vec::new(),
         deactivations: 0,

@@ -45,7 +45,7 @@ pub(crate) enum UsersFileErrorKind {
     Corrupt(&'static str),
 }
 
-pub(super) fn encode(table: &UserTable) -> Vec<u8> {
+pub(crate) fn encode(table: &UserTable) -> Vec<u8> {
     let users = table.users().map(|user| match user.id {
         ROOT_ID => Cow::Owned(User { password: String::new(), ..User::clone(user) }),
         _ => Cow::Borrowed(&**user),

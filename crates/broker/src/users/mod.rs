@@ -24,7 +24,7 @@ pub(crate) use permissions::{
 };
 pub(crate) use principal::Principal;
 pub(crate) use store::{DataDirWriteGuard, UserStore};
-pub(crate) use table::{UserChange, UserChangeError, UserEdit};
+pub(crate) use table::{UserChange, UserChangeError, UserEdit, UserTable};
 pub(crate) use user::{Token, User};
 
 /// Microseconds since the Unix epoch.

@@ -170,10 +170,10 @@ impl SharedUserTable {
         }
         let data = lock(&self.data_dir);
         let data = data.as_ref().ok_or(UserChangeError::Busy)?;
+        // The superseded root password is recorded first, so that no crash can bring it back.
+        private_file::replace(data, file::NAME, &bytes)?;
         if is_root_password {
             credentials::store_root_password_hash(data, &user.password)?;
-        } else {
-            private_file::replace(data, file::NAME, &bytes)?;
         }
         self.publish(table);
         Ok(user)

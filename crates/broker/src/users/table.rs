@@ -84,9 +84,16 @@ impl UserTable {
     }
 
     pub(crate) fn with_root_password(mut self, hash: String) -> UserTable {
-        Arc::make_mut(self.users_by_id.get_mut(&ROOT_ID).expect("it cannot be deleted")).password =
-            hash;
+        self.root_mut().password = hash;
         self
+    }
+
+    pub(crate) fn superseded_root_password(&self) -> Option<&str> {
+        self.get(ROOT_ID)?.superseded_password.as_deref()
+    }
+
+    pub(crate) fn root_mut(&mut self) -> &mut User {
+        Arc::make_mut(self.users_by_id.get_mut(&ROOT_ID).expect("it cannot be deleted"))
     }
 
     /// Copies the deactivation counts from the previous local table `before`, because they are not
@@ -173,7 +180,10 @@ impl UserTable {
             UserEdit::Password { expected_old_hash: checked, new_hash: new }
                 if checked == user.password =>
             {
-                user.password = new
+                if user.id == ROOT_ID {
+                    user.superseded_password.get_or_insert(checked);
+                }
+                user.password = new;
             }
             UserEdit::Password { .. } => return Err(UserChangeError::WrongPassword),
             UserEdit::Permissions(permissions) => user.permissions = permissions,

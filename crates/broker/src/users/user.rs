@@ -20,6 +20,9 @@ pub(crate) struct User {
     /// The password's Argon2id hash, as a PHC string. The root user's hash is stored in a separate
     /// file.
     pub(crate) password: String,
+    /// The hash of the root password that a startup had set, once a client has changed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) superseded_password: Option<String>,
     pub(crate) permissions: Option<Permissions>,
     pub(crate) tokens: Vec<Token>,
     /// The number of deactivations since the broker started. A login is revoked when this changes.
@@ -45,6 +48,7 @@ impl User {
             created_us: 1,
             is_active: true,
             password: String::new(),
+            superseded_password: None,
             permissions: Some(Permissions {
                 global: PermissionFlags::ALL,
                 ..Permissions::default()

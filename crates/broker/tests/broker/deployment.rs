@@ -75,28 +75,63 @@ fn an_unusable_password_file_is_reported_without_its_contents() {
 }
 
 #[test]
-fn unknown_environment_variables_get_a_warning_and_a_suggestion() {
+fn an_unknown_variable_is_refused_with_a_suggestion() {
     let dir = temp_dir();
     for (name, expected) in [
+        ("CORELOG_TSL_CERT", "did you mean CORELOG_TLS_CERT?"),
+        ("CORELOG_TEIR", "did you mean CORELOG_TIER?"),
         ("CORELOG_DATA_DIR", "did you mean CORELOG_DATA?"),
         ("CORELOG_PASSWORD", "did you mean CORELOG_ROOT_PASSWORD?"),
         ("CORELOG_PORT", "did you mean CORELOG_LISTEN?"),
         ("corelog_shards", "did you mean CORELOG_SHARDS?"),
-        ("CORELOG_\x1b[2J", "CORELOG_\\u{1b}[2J is ignored; see corelog-broker --help"),
+        ("CORELOG_\x1b[2J", "CORELOG_\\u{1b}[2J; see corelog-broker --help"),
     ] {
-        let text = run_broker_command(&dir, &format!("--print-config {name}=hunter2")).unwrap();
-        assert!(text.contains(expected) && !text.contains("hunter2"), "{text}");
+        for command in ["--print-config", "--backup copy", ""] {
+            let exit = launcher(&dir, &format!("{command} {name}=hunter2")).run_to_exit();
+            let text = exit.combined_output();
+            assert_eq!(exit.status.code(), Some(2), "{text}");
+            assert!(text.contains(expected) && !text.contains("hunter2"), "{text}");
+        }
     }
+    let text = run_broker_command(&dir, "--print-config CORELOG_A=1 CORELOG_B=1").unwrap_err();
+    assert!(text.contains("CORELOG_A;") && text.contains("CORELOG_B;"), "{text}");
+    run_broker_command(&dir, "--help CORELOG_TEIR=x").unwrap();
+    assert!(!dir.path().join("data").exists());
+}
+
+#[test]
+fn the_variables_of_kubernetes_services_and_of_the_tests_are_ignored() {
+    let dir = temp_dir();
     let program = start_broker(
         &dir,
-        "CORELOG_TLS_CERT_FILE=x CORELOG_ROOT_PASSWORD=iggy CORELOG_LOG_FORMAT=json CORELOG_TEST_DIR=x \
-         CORELOG_SERVICE_HOST=x CORELOG_SERVICE_PORT_TCP=x CORELOG_PORT=x CORELOG_0_SERVICE_HOST=x \
-         CORELOG_0_PORT_8090_TCP_ADDR=x",
+        "CORELOG_TEST_DIR=x CORELOG_STEPS=x CORELOG_SERVICE_HOST=x CORELOG_SERVICE_PORT_TCP=x \
+         CORELOG_PORT=x CORELOG_0_SERVICE_HOST=x CORELOG_0_PORT_8090_TCP_ADDR=x",
     );
     let log = program.terminate();
-    assert_eq!(log.matches("variable_unknown").count(), 1, "{log}");
-    assert!(log.contains(r#""suggestion":"CORELOG_TLS_CERT""#), "{log}");
-    assert!(log.lines().all(|line| line.starts_with('{')), "{log}");
+    assert!(!log.contains("variable"), "{log}");
+}
+
+#[test]
+fn listening_beyond_loopback_without_tls_must_be_allowed() {
+    let dir = temp_dir();
+    for words in ["--print-config --listen [::]:0", "--listen 0.0.0.0:0"] {
+        let text = run_broker_command(&dir, words).unwrap_err();
+        assert!(text.contains("tls_cert") && text.contains("allow_plaintext"), "{text}");
+    }
+    let mut config = corelog_broker::Config::new(dir.path().join("data"));
+    config.listen = "0.0.0.0:0".parse().unwrap();
+    let error = corelog_broker::Broker::start(config).err().expect("it must not start");
+    assert!(error.to_string().contains("allow_plaintext"), "{error}");
+    assert!(!dir.path().join("data").exists());
+
+    run_broker_command(&dir, "--print-config --listen [::ffff:127.0.0.2]:0").unwrap();
+    start_broker(&dir, "--listen 0.0.0.0:0 CORELOG_ALLOW_PLAINTEXT=true --tier ./bucket")
+        .terminate();
+    // Commands that serve no clients do not need the option.
+    fs::write(dir.path().join("toml"), "listen = '0.0.0.0:0'\ntier = './bucket'").unwrap();
+    for command in ["--backup copy", "--hand-over", "--restore --data restored"] {
+        run_broker_command(&dir, &format!("--config toml {command}")).unwrap();
+    }
 }
 
 #[test]
@@ -141,8 +176,10 @@ fn a_single_node_advertises_the_configured_address_or_the_one_the_client_dialled
         ("--advertise broker.example:9", "broker.example", Some(9)),
         ("--advertise [::1]:9", "::1", Some(9)),
     ] {
-        let program =
-            start_broker(&dir, &format!("CORELOG_ROOT_PASSWORD=iggy --listen 0.0.0.0:0 {words}"));
+        let program = start_broker(
+            &dir,
+            &format!("CORELOG_ROOT_PASSWORD=iggy --listen 0.0.0.0:0 --allow-plaintext {words}"),
+        );
         let bound = program.listen_address().port();
         let mut client = Client::connect(SocketAddr::from(([127, 0, 0, 1], bound)));
         client.log_in(PASSWORD).expect_ok();

@@ -237,7 +237,7 @@ fn sighup_replaces_the_certificate_unless_the_new_one_is_bad() {
 fn without_tls_the_broker_warns_on_a_public_address_and_logs_tls_clients() {
     for (listen, is_warned) in [("127.0.0.1:0", false), ("0.0.0.0:0", true)] {
         let dir = temp_dir();
-        let program = broker_launcher(&dir).args(["--listen", listen]).start();
+        let program = broker_launcher(&dir).args(["--listen", listen, "--allow-plaintext"]).start();
         let address = SocketAddr::from(([127, 0, 0, 1], program.listen_address().port()));
         program.signal(Signal::HUP);
         assert!(!TestCertificate::new(|_| ()).is_served_at(address));

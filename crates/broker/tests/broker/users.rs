@@ -126,8 +126,41 @@ fn a_changed_password_replaces_the_old_one_at_once_and_after_a_restart() {
         }
         broker.restart_with(|config| config.password = None);
     }
-    broker.restart();
-    broker.log_in();
+}
+
+#[test]
+fn the_configured_root_password_applies_only_when_its_value_changes() {
+    let mut broker = TestBroker::start();
+    let change = |broker: &TestBroker, old, new| {
+        let mut root = log_in_as(broker, &["iggy", old]);
+        assert_eq!(change_password_and_get_error_code(&mut root, "iggy", old, new), 0);
+    };
+    let restart = |broker: &mut TestBroker, configured: Option<&str>, expected: &str| {
+        broker.restart_with(|it| it.password = configured.map(|it| RootPassword::new(it).unwrap()));
+        log_in_as(broker, &["iggy", expected]);
+        if let Some(ignored) = configured.filter(|it| *it != expected) {
+            assert_eq!(
+                broker.connect().log_in_with("1.0", &["iggy", ignored]).eviction_reason(),
+                9
+            );
+        }
+    };
+    change(&broker, PASSWORD, "second");
+    restart(&mut broker, Some(PASSWORD), "second");
+    restart(&mut broker, None, "second");
+    change(&broker, "second", "third");
+    create_user(&mut log_in_as(&broker, &["iggy", "third"]), "alice", &[0]).expect_ok();
+    restart(&mut broker, Some(PASSWORD), "third");
+    // The configuration catches up with the change, and later becomes outdated again.
+    restart(&mut broker, Some("third"), "third");
+    change(&broker, "third", "fourth");
+    restart(&mut broker, Some("third"), "fourth");
+    // Any other value resets a forgotten password, also one that was configured earlier.
+    restart(&mut broker, Some(PASSWORD), PASSWORD);
+    restart(&mut broker, Some("third"), "third");
+    change(&broker, "third", "fifth");
+    fs::write(broker.directory().join("data/root-password"), "junk").unwrap();
+    restart(&mut broker, Some("third"), "third");
 }
 
 #[test]

@@ -21,6 +21,8 @@ mod tests;
 
 /// The mode of a file without secrets, before the umask.
 pub const FILE_MODE: u32 = 0o666;
+/// The mode of a new data directory, before the umask. It keeps other users from all files below.
+pub const DATA_DIR_MODE: u32 = 0o750;
 const DIR_MODE: u32 = 0o755;
 
 /// Replaces or creates `path` through the file `temporary` in the same directory.
@@ -98,10 +100,14 @@ pub fn create_dir(dir: &Path, mode: u32) -> Result<(), IoError> {
 /// # Errors
 /// As for [`create_dir`].
 pub fn create_dirs(dir: &Path) -> Result<(), IoError> {
+    create_dir_if_missing(dir, DIR_MODE)
+}
+
+pub(super) fn create_dir_if_missing(dir: &Path, mode: u32) -> Result<(), IoError> {
     if dir.is_dir() && !unsynced_paths().contains_key(dir) {
         return Ok(());
     }
-    create_dir(dir, DIR_MODE)
+    create_dir(dir, mode)
 }
 
 /// Moves a file or a directory to the unused name `to`, and syncs both parents.

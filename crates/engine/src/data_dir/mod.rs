@@ -88,7 +88,7 @@ impl DataDir {
     pub(crate) fn create(path: &Path) -> Result<DataDir, IoError> {
         let failed = |source| IoError::new(IoOp::CreateDir, path, source);
         let root = std::path::absolute(path).map_err(failed)?;
-        create_dirs(&root)?;
+        durable::create_dir_if_missing(&root, durable::DATA_DIR_MODE)?;
         Ok(DataDir { root })
     }
 

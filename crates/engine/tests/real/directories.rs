@@ -1,6 +1,7 @@
 //! Data directories that are missing, locked or unusable. Each error must name the directory.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use corelog::error::{LockError, OpenError};
@@ -24,6 +25,18 @@ fn a_missing_directory_is_created_with_its_parents() {
     client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Durable).expect("it fits");
     engine.close_blocking().expect("nothing is wrong");
     reopen_and_assert_clean_shutdown(&dir, 1).0.close_blocking().expect("nothing is wrong");
+}
+
+#[test]
+fn a_new_data_directory_is_closed_to_other_users_and_an_existing_one_keeps_its_mode() {
+    let dir = fresh_dir("private").join("data");
+    let mode_after_open = || {
+        builder(&dir, 1).open().unwrap().close_blocking().unwrap();
+        fs::metadata(&dir).unwrap().permissions().mode() & 0o777
+    };
+    assert_eq!(mode_after_open() & 0o027, 0);
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).unwrap();
+    assert_eq!(mode_after_open(), 0o755);
 }
 
 #[test]

@@ -11,7 +11,9 @@ from apache_iggy import Consumer, IggyClient, PollingStrategy
 
 GUEST, METRICS = "127.0.0.1:19491", "127.0.0.1:19492"
 OPTIONS = "--shards 1 --memory-limit 512MiB"
-GUEST_OPTIONS = f"--listen 0.0.0.0:8090 --advertise {GUEST} --metrics 0.0.0.0:9090 {OPTIONS}"
+GUEST_OPTIONS = (
+    f"--listen 0.0.0.0:8090 --allow-plaintext --advertise {GUEST} --metrics 0.0.0.0:9090 {OPTIONS}"
+)
 DISK = Path("disk.img")
 CASE_SECONDS = 600
 MKFS = {
