@@ -192,6 +192,14 @@ fn encode_replicated_state(table: &UserTable, file: &[u8]) -> Vec<u8> {
     [hash.as_bytes(), b"\n", file].concat()
 }
 
+/// Returns the root user's password hash, the contents of the users file, and the table of both.
+fn decode_replicated_state(state: &[u8]) -> io::Result<(&str, &str, UserTable)> {
+    let text = str::from_utf8(state).ok().and_then(|text| text.split_once('\n'));
+    let (hash, users) = text.ok_or(io::ErrorKind::InvalidData)?;
+    let table = file::decode(users.as_bytes()).map_err(io::Error::other)?;
+    Ok((hash, users, table.with_root_password(hash.to_owned())))
+}
+
 impl Record for SharedUserTable {
     fn current(&self) -> Vec<u8> {
         let table = self.table.load();
@@ -200,29 +208,24 @@ impl Record for SharedUserTable {
 
     /// Returns `state` with the root user's password hash replaced by `hash`.
     fn amend(&self, state: &[u8], hash: &[u8]) -> io::Result<Vec<u8>> {
-        let users = state.iter().position(|byte| *byte == b'\n');
-        let users = users
-            .filter(|_| credentials::is_well_formed(hash))
-            .ok_or(io::ErrorKind::InvalidData)?;
-        Ok([hash.trim_ascii(), &state[users..]].concat())
+        let new_hash = str::from_utf8(hash).ok().filter(|_| credentials::is_well_formed(hash));
+        let new_hash = new_hash.ok_or(io::ErrorKind::InvalidData)?.trim_ascii().to_owned();
+        let (old_hash, _, table) = decode_replicated_state(state)?;
+        let edit = UserEdit::Password { expected_old_hash: old_hash.to_owned(), new_hash };
+        let (table, _) = table.apply(UserChange::Edit(ROOT_ID, edit)).map_err(io::Error::other)?;
+        Ok(encode_replicated_state(&table, &file::encode(&table)))
     }
 
     fn replace(&self, bytes: &[u8]) -> io::Result<()> {
         if bytes == self.current() {
             return Ok(());
         }
-        let text = str::from_utf8(bytes).ok().and_then(|text| text.split_once('\n'));
-        let (hash, users) = text.ok_or(io::ErrorKind::InvalidData)?;
-        let table = file::decode(users.as_bytes()).map_err(io::Error::other)?;
+        let (hash, users, table) = decode_replicated_state(bytes)?;
         let data = lock(&self.data_dir);
         let data = data.as_ref().ok_or_else(|| io::Error::other("the broker is stopping"))?;
         private_file::replace(data, file::NAME, users.as_bytes())?;
         credentials::store_root_password_hash(data, hash)?;
-        self.publish(
-            table
-                .with_root_password(hash.to_owned())
-                .with_deactivation_counts_from(&self.table.load()),
-        );
+        self.publish(table.with_deactivation_counts_from(&self.table.load()));
         Ok(())
     }
 }

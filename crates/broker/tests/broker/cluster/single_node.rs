@@ -4,7 +4,8 @@ use std::fs;
 
 use corelog_testkit::wait::until;
 
-use crate::client::encode_string_id;
+use crate::client::{Client, PASSWORD, encode_name, encode_string_id, join};
+use crate::launch::{PASSWORD_VARIABLE, broker_launcher};
 use crate::messages::{ENCODED_CONSUMER, options_block};
 use crate::nodes::TestCluster;
 use crate::nodes::segments::{LARGE_PAYLOAD_BYTES, segment_paths};
@@ -33,6 +34,36 @@ fn invalid_cluster_options_are_reported_with_a_hint() {
         assert!(error.contains(hint) && !error.contains("too short"), "{args:?}: {error}");
     }
     assert!(!nodes.path("d").exists());
+}
+
+#[test]
+fn the_old_variable_does_not_restore_a_root_password_that_a_cluster_has_changed() {
+    for is_reset in [false, true] {
+        let mut nodes = TestCluster::new();
+        nodes.start_and_bootstrap(1);
+        if is_reset {
+            let reset = nodes.cluster_command_launcher(0, &["reset-password"]);
+            reset.env(PASSWORD_VARIABLE, "new").run_to_exit().assert_success();
+        } else {
+            let body =
+                join([&encode_string_id("iggy"), &encode_name(PASSWORD), &encode_name("new")]);
+            nodes.try_log_in(nodes.await_leader()).unwrap().execute(144, &body).expect_ok();
+        }
+        nodes.stop(0);
+        fs::remove_file(nodes.data_dir(0).join("root-password")).unwrap();
+        nodes.start(0);
+        nodes.try_log_in_with(nodes.await_leader(), &["iggy", "new"]).unwrap();
+
+        // A node's backup starts as a single broker, which does apply the variable.
+        let copy = nodes.path("copy");
+        broker_launcher(nodes.data_dir(0))
+            .arg("--backup")
+            .arg(&copy)
+            .run_to_exit()
+            .assert_success();
+        let single = broker_launcher(&copy).start();
+        Client::connect(single.listen_address()).log_in("new").expect_ok();
+    }
 }
 
 #[test]
