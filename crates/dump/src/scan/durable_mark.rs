@@ -33,6 +33,10 @@ impl DurableState {
         DurableState { manifest: None }
     }
 
+    pub(crate) fn has_manifest(&self) -> bool {
+        self.manifest.is_some()
+    }
+
     /// Reads `{dir}/manifest`. Call this before reading the segments. Otherwise a running engine
     /// could advance the durable mark past the data that was read, and the segments would seem
     /// truncated.

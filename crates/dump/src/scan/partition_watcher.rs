@@ -121,14 +121,22 @@ impl<'a> PartitionWatcher<'a> {
     }
 
     /// Whether an engine has created, purged or deleted `partition` since the command began, or is
-    /// doing so now.
-    pub(crate) fn was_created_purged_or_deleted(&mut self, partition: &Partition) -> bool {
+    /// doing so now. `has_read_manifest` is whether the command found a manifest in it.
+    pub(crate) fn was_created_purged_or_deleted(
+        &mut self,
+        partition: &Partition,
+        has_read_manifest: bool,
+    ) -> bool {
         let Some(first_seen) = self.initial_incarnations.get(partition.dir.as_path()) else {
             return false;
         };
         // A directory that was absent from the start has not changed.
         let existed = first_seen.is_some() || !partition.segments.is_empty();
-        existed && self.has_incarnation_changed(partition)
+        let has_segments_now =
+            || discover::relist_partition(&partition.dir).is_some_and(|it| !it.segments.is_empty());
+        first_seen.is_none() && has_read_manifest && may_engine_run(partition)
+            || partition.segments.is_empty() && has_segments_now()
+            || existed && self.has_incarnation_changed(partition)
             || self.is_being_created_or_deleted(partition)
     }
 
@@ -175,8 +183,7 @@ impl<'a> PartitionWatcher<'a> {
         partition.has_all_segments
             && self.initial_incarnation(partition).is_none()
             && matches!(&partition.segments[..], [only] if is_blank(only))
-            && data_dir_of_partition(&partition.dir)
-                .is_some_and(|it| engine_status(&it) != FlockStatus::Unlocked)
+            && may_engine_run(partition)
     }
 
     fn is_being_deleted(&mut self, partition: &Partition) -> bool {
@@ -202,6 +209,11 @@ impl<'a> PartitionWatcher<'a> {
 /// individually.
 pub(crate) fn current_manifest(partition: &Partition) -> Option<TieredManifest> {
     partition.has_all_segments.then(|| local_manifest(&partition.dir)).flatten()
+}
+
+fn may_engine_run(partition: &Partition) -> bool {
+    data_dir_of_partition(&partition.dir)
+        .is_some_and(|it| engine_status(&it) != FlockStatus::Unlocked)
 }
 
 fn current_incarnation(partition: &Partition) -> Option<u64> {

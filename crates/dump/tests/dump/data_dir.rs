@@ -112,8 +112,8 @@ fn the_other_copy_tells_a_checkpoint_with_a_damaged_version_from_a_newer_one() {
         scratch.write_file(other, &encode(2, b"body"));
         for (version, body, expected) in [
             (0, "body", "is corrupt (wrong version); start this node"),
-            (3, "body", "is corrupt (wrong version); start this node"),
-            (3, "later body", "use a newer release"),
+            (4, "body", "is corrupt (wrong version); start this node"),
+            (4, "later body", "use a newer release"),
         ] {
             scratch.write_file(file, &encode(version, body.as_bytes()));
             let fault = expect_fault(&scratch, file);

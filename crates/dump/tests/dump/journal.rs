@@ -357,6 +357,13 @@ fn batches_torn_while_draining_to_a_segment_are_read_from_the_journal() {
     drained.write(&data.scratch, PARTITION_DIR);
     assert_eq!(data.shown_offsets(&[], 1), Vec::from_iter(0..10));
     assert_eq!(data.shown_offsets(&["--reverse"], 1), Vec::from_iter((0..10).rev()));
+    for torn in [2, 3] {
+        let mut drained = Segment::new(0, 0, &[2; 4]);
+        drained.bytes[drained.batch_ranges[torn].start + 320] ^= 1;
+        drained.write(&data.scratch, PARTITION_DIR);
+        let rows = data.run_dump(&["extract", "--format", "ndjson"], PARTITION_DIR, 1).json_lines();
+        assert_eq!(field_of_each(&json!(rows), "offset"), json!(Vec::from_iter(0..10)));
+    }
 }
 
 #[test]

@@ -113,6 +113,25 @@ fn no_command_fails_while_an_engine_rolls_segments() {
     engine.close_blocking().expect("closed");
 }
 
+#[test]
+fn topics_that_are_created_purged_and_deleted_meanwhile_are_no_faults() {
+    let scratch = ScratchDir::new();
+    let engine = open_engine(scratch.path());
+    let catalog = engine.client().catalog();
+    for _ in 0..sample_or_full_size(20, 300) {
+        let output = std::thread::scope(|scope| {
+            let verify = scope.spawn(|| dump([Path::new("verify"), scratch.path()]));
+            while !verify.is_finished() {
+                catalog.create_topic("s", "brief", TopicConfig::default()).wait().unwrap();
+                catalog.purge_topic("s", "brief").wait().unwrap();
+                catalog.delete_topic("s", "brief").wait().unwrap();
+            }
+            verify.join().unwrap()
+        });
+        assert!(!output.out.contains("corrupt"), "{output:?}");
+    }
+}
+
 /// The first offset of the newest segment.
 fn newest_segment_offset(dir: &str) -> u64 {
     let names = std::fs::read_dir(dir).expect("listed").flatten().map(|entry| entry.file_name());

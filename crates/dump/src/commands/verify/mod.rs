@@ -353,7 +353,8 @@ fn finish_partition(
         && reports
             .iter()
             .all(|report| report.verdict == Verdict::Clean && !report.index.is_faulty());
-    if !is_clean && watcher.was_created_purged_or_deleted(work.partition) {
+    let has_manifest = work.durable_state().has_manifest();
+    if !is_clean && watcher.was_created_purged_or_deleted(work.partition, has_manifest) {
         return session.print_diagnostic(format_args!(
             "{}: not verified; it was just created, purged or deleted",
             EscapedPath(dir)
