@@ -132,7 +132,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: The data directory may be a copy. See docs/tiering.md#a-copied-or-moved-directory.
+          summary: The data directory may be a copy, so nothing is uploaded. See docs/tiering.md#a-copied-or-moved-directory.
       - alert: CorelogTierFailing
         expr: corelog_tier_catalog_current == 0 or corelog_tier_failing_partitions > 0
         for: 15m

@@ -47,6 +47,7 @@ pub use fs::file_system::file_system_name;
 pub use fs::file_threads::THREADS_MAX as FILE_THREADS_MAX;
 pub use fs::known_dirs::{DirRole, KnownDirs, WatchedDataDir};
 pub use fs::proven_entry::ProvenEntry;
+pub use fs::subvolume::subvolume_id;
 pub use fs::sync_method::SyncMethod;
 pub use memory::buffer::{RealBuf, RealBytes};
 pub use memory::heap_trim::trim_heap;

@@ -71,6 +71,13 @@ pub enum Condition {
          bucket is lost, add --keep-local and name an empty one"
     )]
     RestoredBackup,
+    /// The directory was fenced or restored read-only, so the bucket's owner would never get its
+    /// appends. This does not apply to a replica.
+    #[error(
+        "another data directory owns the bucket, so this one accepts no sends; send to the owner, or \
+         stop the broker and run `corelog-broker tier take-over` with its --data and --tier"
+    )]
+    Fenced,
     /// The bucket and the partition hold different messages at the same offsets.
     #[error(
         "the bucket holds other messages; stop the broker and run `corelog-broker tier take-over`"
@@ -179,8 +186,8 @@ impl Condition {
     #[rustfmt::skip]
     pub const ALL: &[Condition] = &[
         Self::Serving, Self::NoStore, Self::Reconciling, Self::Starting, Self::Refilling,
-        Self::Stopping, Self::Closed, Self::OffsetsUnread, Self::RestoredBackup, Self::Diverged,
-        Self::BehindBucket, Self::Poisoned, Self::JournalLost, Self::DirectoryLost,
+        Self::Stopping, Self::Closed, Self::OffsetsUnread, Self::RestoredBackup, Self::Fenced,
+        Self::Diverged, Self::BehindBucket, Self::Poisoned, Self::JournalLost, Self::DirectoryLost,
         Self::FilesRemoved,
     ];
 
@@ -201,6 +208,7 @@ impl Condition {
             Self::Closed         => ([no,    no,  no,   no,  no,     no,    no,   no,   no,    next, next, no],   Reopen),
             Self::OffsetsUnread  => ([no,    ok,  ok,   ok,  ok,     ok,    ok,   ok,   no,    no,   no,   no],   Retry),
             Self::RestoredBackup => ([no,    ok,  ok,   ok,  ok,     no,    no,   ok,   ok,    no,   no,   no],   Operator),
+            Self::Fenced         => ([no,    ok,  ok,   ok,  ok,     no,    no,   ok,   ok,    no,   no,   no],   Operator),
             Self::Diverged       => ([ok,    ok,  ok,   ok,  ok,     no,    no,   ok,   ok,    no,   no,   no],   Operator),
             Self::BehindBucket   => ([no,    ok,  ok,   ok,  ok,     no,    no,   ok,   ok,    no,   no,   no],   Operator),
             Self::Poisoned       => ([no,    ok,  ok,   ok,  ok,     no,    no,   no,   ok,    no,   no,   no],   Reopen),

@@ -113,6 +113,10 @@ impl Health {
         let blocked = partitions().filter_map(|(id, partition)| {
             let why = match partition.verdict(Operation::Ready) {
                 Verdict::Proceed | Verdict::Wait(_) => return None,
+                // A read-only restore is meant to refuse sends, and a fence is reported above.
+                Verdict::Fail(Condition::Fenced) if tier.is_read_only || tier.is_fenced => {
+                    return None;
+                }
                 Verdict::Fail(Condition::Diverged) if corelog_cluster::is_member(data) => {
                     BUCKET_DIVERGED_ADVICE.to_owned()
                 }

@@ -238,7 +238,7 @@ pub(super) const BUCKET_METRICS: &[Metric<TierStatus>] = &[
     gauge("corelog_tier_catalog_outdated", Count, |t| t.is_outdated.into(),
         "1 if the local catalog lacks changes that the bucket has."),
     gauge("corelog_tier_unconfirmed", Count, |t| t.is_provisional.into(),
-        "1 if the data directory may be a copy, and deletes no inherited object."),
+        "1 if the data directory may be a copy, and uploads nothing."),
     gauge("corelog_tier_read_only", Count, |t| t.is_read_only.into(),
         "1 if the data directory was restored read-only."),
     gauge("corelog_tier_lost_files", Count, |t| t.lost_files,

@@ -2,10 +2,13 @@
 
 use super::RemoteCatalog;
 use super::envelope::{
-    ObjectError, RecordWriter, decode_record, read_length_prefixed_bytes, read_list, read_u64s,
+    FIRST_VERSION, ObjectError, RecordWriter, check_range, decode_record, decode_versioned_record,
+    read_length_prefixed_bytes, read_list, read_u64s,
 };
 
 const ORIGIN_MAGIC: [u8; 8] = *b"CLOGTORG";
+/// The version of an [`Origin`] that ends with a subvolume.
+const SUBVOLUME_VERSION: u64 = 2;
 const SAVED_CATALOG_MAGIC: [u8; 8] = *b"CLOGTSAV";
 
 /// The file system and machine identity that distinguishes a data directory from a copy of it.
@@ -18,13 +21,19 @@ pub struct Origin {
     pub born_ns: u64,
     /// XXH3-64 of `/etc/machine-id`.
     pub machine: u64,
+    /// The id of the directory's btrfs subvolume. A snapshot differs from its source only in this.
+    pub subvolume: u64,
 }
 
 impl Origin {
     /// Encodes the file's contents.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = RecordWriter::new(ORIGIN_MAGIC);
+        let version = if self.subvolume == 0 { FIRST_VERSION } else { SUBVOLUME_VERSION };
+        let mut out = RecordWriter::with_version(ORIGIN_MAGIC, version);
         out.put_u64s([self.inode, self.born_ns, self.machine]);
+        if version == SUBVOLUME_VERSION {
+            out.put_u64s([self.subvolume]);
+        }
         out.finish()
     }
 
@@ -33,9 +42,13 @@ impl Origin {
     /// # Errors
     /// It is damaged or of a newer version.
     pub fn decode(file: &[u8]) -> Result<Self, ObjectError> {
-        decode_record(file, ORIGIN_MAGIC, |reader| {
+        decode_versioned_record(file, ORIGIN_MAGIC, SUBVOLUME_VERSION, |reader, version| {
             let [inode, born_ns, machine] = read_u64s(reader, "origin")?;
-            Ok(Origin { inode, born_ns, machine })
+            let subvolume = match version {
+                FIRST_VERSION => 0,
+                _ => check_range(reader.read_u64("subvolume")?, 1, u64::MAX, "subvolume")?,
+            };
+            Ok(Origin { inode, born_ns, machine, subvolume })
         })
     }
 }

@@ -31,6 +31,10 @@ impl FileSystemKind {
         self.0 == Some(EXT_MAGIC)
     }
 
+    pub(super) fn is_btrfs(self) -> bool {
+        self.0 == Some(BTRFS_MAGIC)
+    }
+
     /// Whether `O_DSYNC` and `RWF_DSYNC` are trusted to make an overwrite of synced blocks durable.
     /// btrfs allocates new blocks for every write, FUSE sends no sync for an asynchronous write,
     /// and overlayfs may be on top of any file system.

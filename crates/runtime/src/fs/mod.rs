@@ -14,6 +14,7 @@
 //! | `inflight` | counts operations in flight |
 //! | `file_threads`, `fileops`, `fd` | the thread pool and its blocking calls |
 //! | `file_identity` | checks whether a path still refers to the same file |
+//! | `subvolume` | distinguishes a btrfs snapshot from its source |
 //! | `known_dirs`, `proven_entry` | refuse a directory that is not the one that was opened |
 //! | `fast_open` | opens and closes files on the shard when that cannot block |
 //! | `direct_io_probe`, `page_cache` | the O_DIRECT probe at startup |
@@ -33,6 +34,7 @@ pub(super) mod known_dirs;
 mod page_cache;
 pub(super) mod proven_entry;
 pub(super) mod short_io;
+pub(super) mod subvolume;
 mod sync_coalescer;
 pub(super) mod sync_method;
 mod synced_blocks;

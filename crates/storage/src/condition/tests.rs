@@ -44,7 +44,7 @@ fn violated_preconditions(condition: Condition) -> &'static [Precondition] {
         Stopping => &[NotStopping],
         Closed => &[Open, NotStopping],
         OffsetsUnread => &[ConsumerOffsetsKnown],
-        RestoredBackup | BehindBucket => &[BucketNotAheadOfLocalLog, DirectoryNotOutdated],
+        RestoredBackup | Fenced | BehindBucket => &[BucketNotAheadOfLocalLog, DirectoryNotOutdated],
         Diverged => &[DirectoryNotOutdated],
         Poisoned => &[DiskWritable],
         JournalLost => &[JournalIntact],

@@ -4,12 +4,39 @@ use std::rc::Rc;
 
 use corelog_io::Platform;
 
-use super::Inner;
-use crate::appender::requests::PendingRequest;
-use crate::batch::Answer;
+use super::{Inner, Partition};
+use crate::appender::requests::{PendingRequest, Waiter};
+use crate::batch::{Ack, Answer};
 use crate::condition::{Condition, Operation, Verdict};
 use crate::error::{AppendError, LogError};
-use crate::signal::run_with_deadline;
+use crate::signal::{Promise, run_with_deadline};
+
+impl<P: Platform, A: Answer> Partition<P, A> {
+    /// Whether an append is in flight that will be visible when it completes.
+    pub fn has_invisible_appends(&self) -> bool {
+        !self.inner.shared.has_replicas() && self.level_awaited_by_appends().is_some()
+    }
+
+    /// Completes when the appends in flight are visible or have failed. The caller must start no
+    /// further append meanwhile.
+    pub async fn finish_appends(&self) {
+        // The first flush ends with every append stamped, and the second with every append visible.
+        for _ in 0..2 {
+            let Some(ack) = self.level_awaited_by_appends() else { return };
+            let (promise, done) = Promise::new();
+            self.inner.admit(PendingRequest::Flush { ack, waiter: Waiter::Flush(promise) });
+            // The appends report their own errors.
+            let _ = done.await;
+        }
+    }
+
+    fn level_awaited_by_appends(&self) -> Option<Ack> {
+        match self.inner.delayed_requests.borrow().is_empty() {
+            true => self.inner.appender.borrow().level_awaited_by_appends(),
+            false => Some(Ack::Appended),
+        }
+    }
+}
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// The only function that sets a condition. `Refilling` is never set, but is derived from the
@@ -19,8 +46,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.admits_appends.set(self.can_admit_appends_now());
     }
 
-    fn can_admit_appends_now(&self) -> bool {
-        self.view.status.allows(Operation::Append) && self.delayed_requests.borrow().is_empty()
+    pub(super) fn can_admit_appends_now(&self) -> bool {
+        self.view.status.allows(Operation::Append)
+            && self.delayed_requests.borrow().is_empty()
+            && self.append_refusal().is_none()
     }
 
     /// Fails if the condition refuses `operation`.
@@ -56,7 +85,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 self.appender.borrow().fault().cloned().map(AppendError::Poisoned)
             }
             Serving | NoStore | Reconciling | Starting | Refilling | Diverged | BehindBucket
-            | RestoredBackup | FilesRemoved => None,
+            | RestoredBackup | Fenced | FilesRemoved => None,
         };
         detailed.unwrap_or(AppendError::OutOfService(condition))
     }
@@ -84,6 +113,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 PendingRequest::Flush { .. } | PendingRequest::Close => Verdict::Proceed,
             };
             match verdict {
+                Verdict::Proceed if matches!(request, PendingRequest::Append { .. }) => {
+                    self.submit_or_refuse(request, self.append_refusal())
+                }
                 Verdict::Proceed => self.submit_or_refuse(request, None),
                 Verdict::Wait(_) => return self.delayed_requests.borrow_mut().push_front(request),
                 Verdict::Fail(condition) => {

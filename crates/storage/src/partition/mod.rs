@@ -4,6 +4,7 @@
 //! out.
 
 mod admission;
+mod append_refusal;
 mod checkpoint;
 mod control;
 mod drain;
@@ -63,7 +64,7 @@ use self::log_size::HiddenPrefix;
 use self::publish::Tiering;
 use self::repair::Repairer;
 use self::retention::RetentionBlocker;
-use self::startup_offsets::{ManifestCopy, OffsetFacts, RestoreAction, StoreAction};
+use self::startup_offsets::{OffsetFacts, RestoreAction, StoreAction};
 use crate::appender::Appender;
 use crate::appender::requests::{PendingRequest, Waiter};
 use crate::batch::{Ack, AdmittedBatch, Answer};
@@ -267,15 +268,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         report.stored_groups = consumers.group_ids();
         let recorded_damage =
             std::mem::take(&mut initial.opened.dir_metadata.damage_marker_offsets);
+        let published = initial.opened.dir_metadata.bucket_manifest_copy.as_ref();
+        let has_offsets_in_bucket = published.is_some_and(|copy| !copy.offsets.is_empty());
         let restore = startup_offsets::restore_action(OffsetFacts {
             has_file: listed.has_offsets_file,
             is_file_damaged: is_damaged,
             has_incomplete_marker: listed.has_incomplete_offsets_marker,
-            manifest_copy: match &initial.opened.dir_metadata.bucket_manifest_copy {
-                None => ManifestCopy::Absent,
-                Some(copy) if copy.offsets.is_empty() => ManifestCopy::WithoutOffsets,
-                Some(_) => ManifestCopy::WithOffsets,
-            },
+            has_offsets_in_bucket,
             has_object_store: shared.tier().is_some(),
             is_replica: shared.has_replicas(),
         });
@@ -297,6 +296,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             report.read_only = true;
         }
         inner.handle_unreadable_offsets();
+        if has_offsets_in_bucket {
+            boxed(inner.files.stop_relying_on_offsets_in_bucket()).await;
+        }
         if let Some(tiering) = &inner.tiering {
             tiering.start(report.created, restore);
         }
@@ -440,6 +442,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         inner.set_condition(Condition::NoStore, start < local_start && inner.tiering.is_none());
         let is_backup = inner.shared.bucket_ownership().restrictions.is_restored_backup();
         inner.set_condition(Condition::RestoredBackup, is_backup && !inner.shared.has_replicas());
+        inner.set_condition(Condition::Fenced, inner.files.is_fenced());
         opened.read_only_cause.into_iter().for_each(|error| inner.poison(error));
         let weak = Rc::downgrade(&inner);
         inner.files.dir.set_failure_callback(move |error| {

@@ -11,14 +11,6 @@ pub(super) fn offset_limit(condition: Condition, end_offset: u64) -> u64 {
     if condition == Condition::JournalLost { u64::MAX } else { end_offset }
 }
 
-/// The local copy of the partition's manifest in the bucket.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ManifestCopy {
-    Absent,
-    WithoutOffsets,
-    WithOffsets,
-}
-
 /// What startup has found out about the consumer offsets.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct OffsetFacts {
@@ -26,7 +18,8 @@ pub(super) struct OffsetFacts {
     pub(super) is_file_damaged: bool,
     /// Whether a marker shows that the file lacks offsets which were lost earlier.
     pub(super) has_incomplete_marker: bool,
-    pub(super) manifest_copy: ManifestCopy,
+    /// Whether the local copy of the bucket's manifest lists consumer offsets.
+    pub(super) has_offsets_in_bucket: bool,
     pub(super) has_object_store: bool,
     pub(super) is_replica: bool,
 }
@@ -45,8 +38,8 @@ pub(super) enum RestoreAction {
 pub(super) fn restore_action(facts: OffsetFacts) -> RestoreAction {
     // The file is normally absent if no consumer has stored an offset. It counts as missing only if
     // the bucket is known to have offsets.
-    let is_missing = !facts.has_file && facts.manifest_copy == ManifestCopy::WithOffsets;
-    let has_bucket = facts.manifest_copy != ManifestCopy::Absent || facts.has_object_store;
+    let is_missing = !facts.has_file && facts.has_offsets_in_bucket;
+    let has_bucket = facts.has_offsets_in_bucket || facts.has_object_store;
     let is_lost =
         is_missing || ((facts.is_file_damaged || facts.has_incomplete_marker) && has_bucket);
     // A replica gets its offsets from its cluster, so it never waits for the bucket.
@@ -81,7 +74,6 @@ pub(super) fn store_action(readiness: OffsetsReadiness, is_poisoned: bool) -> St
 
 #[cfg(test)]
 mod tests {
-    use super::ManifestCopy::{Absent, WithOffsets, WithoutOffsets};
     use super::RestoreAction::{AwaitRestore, CheckBucket, KeepLocal};
     use super::*;
 
@@ -89,7 +81,7 @@ mod tests {
         has_file: true,
         is_file_damaged: false,
         has_incomplete_marker: false,
-        manifest_copy: Absent,
+        has_offsets_in_bucket: false,
         has_object_store: false,
         is_replica: false,
     };
@@ -102,21 +94,20 @@ mod tests {
         for (facts, expected) in [
             (INTACT, KeepLocal),
             (
-                OffsetFacts { manifest_copy: WithOffsets, has_object_store: true, ..INTACT },
+                OffsetFacts { has_offsets_in_bucket: true, has_object_store: true, ..INTACT },
                 KeepLocal,
             ),
             (NO_FILE, CheckBucket),
             (OffsetFacts { has_object_store: true, ..NO_FILE }, CheckBucket),
-            (OffsetFacts { manifest_copy: WithoutOffsets, ..NO_FILE }, CheckBucket),
-            (OffsetFacts { manifest_copy: WithOffsets, ..NO_FILE }, AwaitRestore),
+            (OffsetFacts { has_offsets_in_bucket: true, ..NO_FILE }, AwaitRestore),
             (DAMAGED, KeepLocal),
             (OffsetFacts { has_object_store: true, ..DAMAGED }, AwaitRestore),
-            (OffsetFacts { manifest_copy: WithoutOffsets, ..DAMAGED }, AwaitRestore),
+            (OffsetFacts { has_offsets_in_bucket: true, ..DAMAGED }, AwaitRestore),
             (INCOMPLETE, KeepLocal),
             (OffsetFacts { has_object_store: true, ..INCOMPLETE }, AwaitRestore),
-            (OffsetFacts { manifest_copy: WithOffsets, ..INCOMPLETE }, AwaitRestore),
+            (OffsetFacts { has_offsets_in_bucket: true, ..INCOMPLETE }, AwaitRestore),
             (OffsetFacts { is_replica: true, has_object_store: true, ..DAMAGED }, CheckBucket),
-            (OffsetFacts { is_replica: true, manifest_copy: WithOffsets, ..NO_FILE }, CheckBucket),
+            (OffsetFacts { is_replica: true, has_offsets_in_bucket: true, ..NO_FILE }, CheckBucket),
         ] {
             assert_eq!(restore_action(facts), expected, "{facts:?}");
         }

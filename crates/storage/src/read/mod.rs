@@ -33,12 +33,13 @@ pub(crate) use damage::segment_ended_early_error;
 pub(crate) use foreign_timestamps::{ForeignTimestamps, max_foreign_timestamp};
 pub(crate) use other_copies::{read_batches_from_bucket, serve_from_fetched_batches};
 pub(crate) use reader_hints::ReaderHints;
-pub(crate) use remote::offset_at_time_in_bucket;
+pub(crate) use remote::{check_no_loss_precedes, offset_at_time_in_bucket};
 pub(crate) use view::{LogExtent, LogView, ReaderKind, WriterView};
 
 use crate::consumer_key::ConsumerKey;
 use crate::error::PollError;
 use crate::journal::backlog::Backlog;
+use crate::provisional_commit::ProvisionalCommit;
 use crate::resources::BytesOf;
 use plan::{PollSource, PollStart};
 use select::PollSelection;
@@ -78,8 +79,11 @@ pub struct PollQuery {
     /// The maximum number of bytes. The first batch may exceed it.
     pub max_bytes: usize,
     /// Stores the offset of the last returned message for this consumer, unless a higher one is
-    /// stored. The offset becomes durable within a second; the poll does not wait for that.
+    /// stored. The offset becomes durable within a second; the poll does not wait for that. If the
+    /// offset is refused, the poll fails.
     pub commit: Option<ConsumerKey>,
+    /// Whether that commit is a [`ProvisionalCommit`].
+    pub is_commit_provisional: bool,
     /// How long to wait if no messages are available.
     pub max_wait: Duration,
 }
@@ -87,7 +91,14 @@ pub struct PollQuery {
 impl PollQuery {
     /// A poll that commits nothing and does not wait.
     pub fn new(from: From, max_messages: u32, max_bytes: usize) -> Self {
-        PollQuery { from, max_messages, max_bytes, commit: None, max_wait: Duration::ZERO }
+        PollQuery {
+            from,
+            max_messages,
+            max_bytes,
+            commit: None,
+            is_commit_provisional: false,
+            max_wait: Duration::ZERO,
+        }
     }
 }
 
@@ -107,6 +118,8 @@ pub struct Polled<B> {
     pub end_offset: u64,
     /// How the poll was served.
     pub served: Served,
+    /// The poll's commit, if it is provisional and has changed the offset.
+    pub commit: Option<ProvisionalCommit>,
 }
 
 /// How a poll was served.
@@ -302,6 +315,7 @@ async fn offset_at_time<P: Platform>(
         }))
         .await?
         {
+            boxed(check_no_loss_precedes(view, remote, offset)).await?;
             return Ok(offset.max(start));
         }
         let local = start.max(last.map_or(0, |last| last.end)).max(remote.local_start_offset.get());
@@ -313,6 +327,9 @@ async fn offset_at_time<P: Platform>(
         {
             // The result is valid, because no segments were evicted or became known during the
             // search.
+            if found <= first {
+                boxed(check_no_loss_precedes(view, remote, found)).await?;
+            }
             return Ok(found);
         }
     }

@@ -217,6 +217,29 @@ pub(crate) async fn offset_at_time_in_bucket<P: Platform>(
     }
 }
 
+/// Fails if the bucket has lost the message before `found`, the result of a lookup by time. That
+/// message may have been an earlier match: a rebuilt manifest has the timestamps of readable
+/// batches only, so the lookup passes an object that is missing or ends in damage.
+pub(crate) async fn check_no_loss_precedes<P: Platform>(
+    view: &LogView<P>,
+    remote: &RemoteLog,
+    found: u64,
+) -> Result<(), PollError> {
+    if found <= view.visible_start.get().max(remote.manifest.borrow().start) {
+        return Ok(());
+    }
+    let entry = || remote.manifest.borrow().holding(found - 1).copied();
+    let listed = entry();
+    let mut selection = PollSelection::new(found - 1, found, 1, 1);
+    while listed.is_none_or(|segment| segment.is_damaged) && !selection.is_done() {
+        serve_from_bucket(view, remote, &mut selection, found, 1).await?;
+        if entry() != listed {
+            return Err(PollError::Fetching);
+        }
+    }
+    Ok(())
+}
+
 /// Waits until the bucket's manifest has been read. This is needed if the local copy of the
 /// manifest lacks evicted segments.
 pub(super) async fn wait_until_evicted_segments_listed<P: Platform>(

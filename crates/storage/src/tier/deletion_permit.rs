@@ -35,7 +35,8 @@ impl Restrictions {
         self.is_restored_backup.store(true, Ordering::Release);
     }
 
-    /// Declares that the directory did not own its bucket at its last shutdown.
+    /// Declares that another directory owned the bucket at this one's last shutdown, which makes
+    /// partitions open in [`Condition::Fenced`].
     pub fn set_superseded(&self) {
         self.has_lost_bucket_ownership.store(true, Ordering::Release);
     }
@@ -144,11 +145,13 @@ impl DeletionPermit {
         ownership: &Ownership,
         context: &DeletionContext,
     ) -> Result<DeletionPermit, DeletionDenial> {
-        use Condition::{BehindBucket, Closed, Diverged, OffsetsUnread, RestoredBackup, Starting};
+        use Condition::{
+            BehindBucket, Closed, Diverged, Fenced, OffsetsUnread, RestoredBackup, Starting,
+        };
         // `Closed` can be ignored. A close waits for a deletion that holds the manifest lock, and
         // later deletions cannot acquire the lock.
         let conditions = context.partition_conditions.without(Closed);
-        let bucket_conditions = [Starting, RestoredBackup, Diverged, BehindBucket];
+        let bucket_conditions = [Starting, RestoredBackup, Fenced, Diverged, BehindBucket];
         let local = bucket_conditions.into_iter().fold(conditions, |all, it| all.without(it));
         if let Verdict::Fail(condition) = local.strictest_verdict(Operation::Trim) {
             return Err(DeletionDenial::PartitionUnusable(condition));
@@ -194,9 +197,7 @@ impl DeletionPermit {
             // full, because handing the bucket over to another owner needs space to seal the active
             // segments.
             DeletionReason::Eviction => one_off.filter(|_| !context.is_disk_full),
-            DeletionReason::GarbageCollection => {
-                one_off.or(ownership.is_provisional().then_some(RetentionWait::NotOwner))
-            }
+            DeletionReason::GarbageCollection => one_off,
         };
         wait.map_or(Ok(DeletionPermit(())), |wait| Err(DeletionDenial::Postponed(wait)))
     }

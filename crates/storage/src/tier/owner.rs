@@ -38,7 +38,8 @@ pub struct Ownership {
     /// Every live incarnation below this number is listed in the bucket's catalog.
     first_incarnation_not_in_catalog: AtomicU64,
     is_fenced: AtomicBool,
-    is_unconfirmed_data_dir_copy: AtomicBool,
+    /// The bucket that fenced this run shares no history with the directory, as with a wrong URL.
+    is_bucket_unrelated: AtomicBool,
     is_read_only: AtomicBool,
     /// The partitions of which the bucket held later messages when they were last compared.
     incarnations_behind_bucket: Mutex<HashSet<u64>>,
@@ -87,15 +88,12 @@ impl Ownership {
         self.is_fenced.load(Ordering::Acquire)
     }
 
-    /// Whether the data directory may be a copy that the operator has not confirmed yet. Such a
-    /// directory uploads, but does not delete objects that existed before the copy.
-    pub fn is_provisional(&self) -> bool {
-        self.is_unconfirmed_data_dir_copy.load(Ordering::Acquire)
-    }
-
-    /// Sets [`Ownership::is_provisional`]. Set it before the first catalog is published.
-    pub fn set_provisional(&self, is_provisional: bool) {
-        self.is_unconfirmed_data_dir_copy.store(is_provisional, Ordering::Release);
+    /// Whether another directory is proven to continue this one's logs. False for a restored
+    /// backup, which has a condition of its own.
+    pub fn has_other_owner(&self) -> bool {
+        let is_replaced = self.is_fenced() && !self.is_bucket_unrelated.load(Ordering::Acquire);
+        (is_replaced || self.restrictions.has_lost_bucket_ownership())
+            && !self.restrictions.is_restored_backup()
     }
 
     /// Makes every shard evict its published segments, as after an append that found the disk full.
@@ -213,7 +211,8 @@ impl Bucket {
     /// As [`Bucket::check`], but accepts a lost, damaged or older catalog if the manifests of
     /// `partitions` show that this directory was the last owner. `generation` is the last
     /// generation that this directory held, or 0. `is_forced` accepts a lost or damaged catalog
-    /// without that proof.
+    /// without that proof. `has_common_ancestor` recognises a catalog that descends from the same
+    /// one as this directory's.
     ///
     /// # Errors
     /// See [`TierError`]. `Fenced` is final.
@@ -222,12 +221,21 @@ impl Bucket {
         partitions: &[RemotePartition],
         generation: u64,
         is_forced: bool,
+        has_common_ancestor: impl Fn(&RemoteCatalog) -> bool,
     ) -> Result<StoredCatalog, TierError> {
         if self.ownership.is_fenced() {
             return Err(TierError::Fenced);
         }
         let (bytes, version) = found(self.store.get(CATALOG_KEY).await)?.unzip();
         let held = self.last_held_generation.max(generation);
+        let fenced_by = |catalog: &RemoteCatalog| {
+            let theirs: HashSet<u64> = catalog.partitions.iter().map(|p| p.incarnation).collect();
+            let is_related = self.generation != 0
+                || partitions.iter().any(|ours| theirs.contains(&ours.incarnation))
+                || has_common_ancestor(catalog);
+            self.ownership.is_bucket_unrelated.store(!is_related, Ordering::Release);
+            self.ownership.mark_self_fenced()
+        };
         let refusal = match bytes.map(|bytes| RemoteCatalog::decode(&bytes)) {
             Some(Ok(catalog)) if self.is_current_owner_of(&catalog) => {
                 let may_be_older = held == 0 || catalog.generation < held;
@@ -244,12 +252,12 @@ impl Bucket {
                 // than it, and not from a later generation than this directory held.
                 let newest = self.newest_generation(partitions).await?;
                 if newest <= Some(catalog.generation) || newest > Some(held) {
-                    return Err(self.ownership.mark_self_fenced());
+                    return Err(fenced_by(&catalog));
                 }
                 self.last_held_generation = held;
                 return Ok((None, version));
             }
-            Some(Ok(_)) => return Err(self.ownership.mark_self_fenced()),
+            Some(Ok(catalog)) => return Err(fenced_by(&catalog)),
             // The bucket holds segments of partitions that this new data directory does not have.
             // If it wrote its own catalog, a restore would no longer find them.
             Some(Err(ObjectError::Damaged(_)))

@@ -16,8 +16,8 @@ use corelog_tier::{ObjectStore, Store, StoreError, StoreErrorKind};
 use futures_lite::future::block_on;
 
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
-    wait_for_catalog_upload, wait_for_evicted_segments, wait_for_tier_status,
+    Fixture, PARTITION, append, append_until_fenced, assert_messages, create_orders_topic,
+    open_with_client, wait_for_catalog_upload, wait_for_evicted_segments, wait_for_tier_status,
 };
 
 const IDLE_PARTITION: PartitionId = PartitionId::new(0, 0, 1);
@@ -56,8 +56,8 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
     assert_eq!(fixture.path("new/users").metadata().unwrap().permissions().mode() & 0o777, 0o600);
     assert_eq!(fixture.local_segment_count("new"), 1);
 
-    append(&old, PARTITION, 10..20, 1);
-    append(&old, IDLE_PARTITION, 0..5, 1);
+    append_until_fenced(&old, PARTITION, 10..20);
+    append_until_fenced(&old, IDLE_PARTITION, 0..5);
     old.catalog().delete_stream("shop").wait().unwrap();
     wait_for_tier_status(&old, "fenced", |it| it.is_fenced);
 

@@ -50,11 +50,7 @@ impl Fixture {
 
     pub(crate) fn builder(&self, name: &str) -> EngineBuilder {
         let runtime: Runtime = corelog_testkit::runtime_name().parse().unwrap();
-        Engine::builder(self.path(name))
-            .shards(2)
-            .pin(false)
-            .runtime(runtime)
-            .strict_directories(true)
+        Engine::builder(self.path(name)).shards(2).pin(false).runtime(runtime)
     }
 
     pub(crate) fn open(&self, name: &str) -> (Engine, Client) {
@@ -135,6 +131,16 @@ pub(crate) fn append(client: &Client, id: PartitionId, offsets: Range<u64>, writ
     for offset in offsets {
         let batch = BatchBuilder::build([Message::new(&payload(offset, writer_id))]).unwrap();
         assert_eq!(client.append_blocking(id, batch, Ack::Written).unwrap().base_offset, offset);
+    }
+}
+
+/// Appends to a directory that has lost its bucket, until it learns that and refuses.
+pub(crate) fn append_until_fenced(client: &Client, id: PartitionId, offsets: Range<u64>) {
+    for offset in offsets {
+        let batch = BatchBuilder::build([Message::new(&payload(offset, 1))]).unwrap();
+        if let Err(error) = client.append_blocking(id, batch, Ack::Written) {
+            return assert!(error.to_string().contains("tier take-over"), "{error}");
+        }
     }
 }
 

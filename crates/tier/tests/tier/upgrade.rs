@@ -27,9 +27,8 @@ fn extract_fixture(archive: &str, bucket: &str) -> (Fixture, Tier) {
     (fixture, tier)
 }
 
-/// Checks the contents of the data directory `name`. Returns whether it is provisional: the engine
-/// has detected that the directory was copied, and no operator has confirmed it as the bucket's
-/// owner.
+/// Checks the contents of the data directory `name`. Returns whether it had to be confirmed as the
+/// bucket's owner, because the engine has detected that it was copied.
 fn verify_data_and_detect_unconfirmed_owner(
     fixture: &Fixture,
     name: &str,
@@ -37,6 +36,8 @@ fn verify_data_and_detect_unconfirmed_owner(
     messages: u64,
 ) -> bool {
     let (_engine, client) = open_with_client(fixture.builder(name).tier(tier));
+    let is_provisional = tier_status(&client).is_provisional;
+    fs::create_dir(fixture.path(name).join("tier-confirm")).unwrap();
     wait_for_catalog_upload(&client);
     assert!(client.catalog().group("shop", "orders", "billing").is_some());
     let consumer = ConsumerKey::consumer(Identifier::Numeric(1));
@@ -51,7 +52,7 @@ fn verify_data_and_detect_unconfirmed_owner(
             .collect();
         assert_eq!(payloads, sent, "{name}");
     }
-    tier_status(&client).is_provisional
+    is_provisional
 }
 
 #[test]
@@ -88,6 +89,13 @@ fn metadata_files_that_a_bucket_restore_wrote_in_format_4_can_still_be_parsed() 
         rebuild_catalog(fixture.path("closed"), TopicConfig::default()).unwrap().is_from_bucket
     );
     verify_data_and_detect_unconfirmed_owner(&fixture, "closed", tier, 11);
+}
+
+#[test]
+fn the_origin_of_a_directory_on_btrfs_keeps_its_encoding() {
+    let stored = include_bytes!("../fixtures/origin-2");
+    let origin = Origin { inode: 257, born_ns: 1 << 60, machine: 7, subvolume: 256 };
+    assert_eq!((Origin::decode(stored), origin.encode()), (Ok(origin), stored.to_vec()));
 }
 
 #[test]

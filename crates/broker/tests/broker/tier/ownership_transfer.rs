@@ -1,8 +1,9 @@
 //! Tests `--take-over`, `--hand-over` and `--restore --read-only` on the broker executable.
 
 use std::fs;
+use std::process::Command;
 
-use super::{AWS_KEYS, TierFixture};
+use super::{AWS_KEYS, RunningBroker, TierFixture};
 use crate::accounts::{USER_PASSWORD, create_user};
 use crate::client::Client;
 use crate::launch::launcher_without_args;
@@ -92,6 +93,36 @@ fn a_backup_older_than_the_bucket_refuses_sends_until_it_takes_the_bucket_over()
     let mut owner = fixture.start_broker("backup", "");
     owner.send_messages(8..9);
     assert_eq!(owner.verify_messages_and_get_end_offset(0), 9);
+}
+
+#[test]
+fn a_copy_does_not_fence_the_running_broker_and_only_the_owner_accepts_sends() {
+    let fixture = TierFixture::new();
+    let is_refused = |broker: &mut RunningBroker| {
+        send(&mut broker.client, &partition_selector(0), &["refused"]).status() != 0
+    };
+    let mut original = fixture.start_with_evicted_messages(5);
+    let paths = ["data", "copy"].map(|name| fixture.path(name));
+    assert!(Command::new("cp").arg("-a").args(paths).status().unwrap().success());
+    let mut copy = fixture.start_broker("copy", "");
+    copy.process.await_log("tier_unconfirmed");
+    assert_eq!(copy.verify_messages_and_get_end_offset(0), 5);
+    copy.send_messages(5..6);
+    copy.http.await_status_and_body("/ready", 200, "");
+    original.send_messages(5..9);
+    original.await_tier_metric("evicted_segments_total", 2);
+    assert!(!copy.process.log().contains("tier_started"));
+    drop((original, copy));
+
+    assert_command_result(&fixture, "drill", "--restore --read-only", 0, "next offset 8");
+    let mut drill = fixture.start_broker("drill", "");
+    drill.http.await_status_and_body("/ready", 200, "");
+    assert!(is_refused(&mut drill));
+    assert_command_result(&fixture, "new", "--restore", 0, "next offset 8");
+    fixture.start_broker("data", "").process.await_log("tier_fenced");
+    let mut fenced = fixture.start_broker("data", "--tier off");
+    fenced.http.await_status_and_body("/ready", 503, "tier take-over");
+    assert!(is_refused(&mut fenced));
 }
 
 #[test]

@@ -39,7 +39,7 @@ fn failing_commands_and_remedy(
     use Condition::*;
     Some(match condition {
         Serving => (&[], ""),
-        NoStore => (&[PollEvicted, Scrub, ListLosses, HandOverBucket], "--tier"),
+        NoStore => (&[PollEvicted, Backup, Scrub, ListLosses, HandOverBucket], "--tier"),
         OffsetsUnread => {
             (&[ProbeReadiness, Backup, Scrub, Send, HandOverBucket], "consumer_offsets")
         }
@@ -56,6 +56,8 @@ fn failing_commands_and_remedy(
         ),
         // This condition does not survive a restart. `losses.rs` tests its remedy.
         FilesRemoved => return None,
+        // `ownership_transfer.rs` tests this condition.
+        Fenced => return None,
         Reconciling | Starting | Refilling | Stopping | Closed | Poisoned => return None,
     })
 }
@@ -65,7 +67,13 @@ fn put_partition_in_condition(fixture: &TierFixture, condition: Condition) {
     let (mut broker, partition) =
         (fixture.start_with_evicted_messages(5), fixture.path(PARTITION_DIR));
     if let Condition::RestoredBackup | Condition::Diverged | Condition::BehindBucket = condition {
-        assert_command_result(fixture, "data", "--backup older", 0, "backup complete");
+        assert_command_result(
+            fixture,
+            "data",
+            "backup --refer-to-bucket older",
+            0,
+            "backup complete",
+        );
         broker.send_messages(5..9);
         broker.await_tier_metric("evicted_segments_total", 2);
     }

@@ -117,7 +117,7 @@ fn select_cases(selection: &str, seed: u64) -> Vec<DamageCase> {
 impl DamageCaseRunner {
     fn run_worker(&self, root: PathBuf) {
         let node = NodeUnderTest::new(root);
-        // A broker deletes no objects from the bucket if its data directory is a copy, which it
+        // A broker writes nothing to the bucket if its data directory is a copy, which it
         // detects by comparing the directory's inode with `tier-owner.origin`. So start a broker
         // once to create that file, and reuse the file and the directory for every case.
         let broker = node.start(&[]).unwrap();

@@ -187,7 +187,9 @@ impl HandOverRun {
         let mut partitions = stats.shards.iter().flat_map(|shard| &shard.partitions);
         partitions.try_for_each(|(id, it)| match it.verdict(Operation::HandOver) {
             Verdict::Proceed | Verdict::Wait(_) => Ok(()),
-            Verdict::Fail(Condition::RestoredBackup) => Err(HandOverError::NotOwner),
+            Verdict::Fail(Condition::RestoredBackup | Condition::Fenced) => {
+                Err(HandOverError::NotOwner)
+            }
             Verdict::Fail(why) => {
                 Err(HandOverError::Partition { partition: *id, why: why.to_string() })
             }

@@ -11,7 +11,7 @@ use super::report::HandOverError;
 use crate::api::client::Client;
 use crate::catalog::CatalogSnapshot;
 use crate::data_dir::{PartitionDirContents, read_file_prefix};
-use crate::lifecycle::tier::bucket_reader::{has_unconfirmed_owner, read_catalog, read_manifest};
+use crate::lifecycle::tier::bucket_reader::{read_catalog, read_manifest};
 use crate::lifecycle::tier::local_log::LocalLog;
 use crate::lifecycle::tier::log_comparison::{LogComparison, compare_logs};
 use crate::lifecycle::tier::settings::Tier;
@@ -50,7 +50,7 @@ pub(super) async fn check_catalog_is_in_bucket(
     if status.needs_restore || (status.is_new && status.is_fenced) {
         return Err(VerifyError::Failed(TierError::NotRestored.into()));
     }
-    if status.is_fenced || status.is_read_only {
+    if status.is_fenced || status.is_read_only || status.is_provisional {
         return Err(not_owner());
     }
     if status.is_outdated {
@@ -60,10 +60,7 @@ pub(super) async fn check_catalog_is_in_bucket(
     let stored = read_catalog(tier).await?.value.ok_or(TierError::NoCatalog)?;
     let file = |name: &str| stored.files.iter().find(|file| file.0 == name).map(|file| &file.1[..]);
     let claim = client.control.catalog.model().bucket_owner_claim().unwrap_or_default();
-    if stored.owner != claim.owner_id
-        || stored.sequence > claim.published_sequence
-        || has_unconfirmed_owner(&stored)
-    {
+    if stored.owner != claim.owner_id || stored.sequence > claim.published_sequence {
         return Err(not_owner());
     }
     require_uploaded(
@@ -136,8 +133,7 @@ pub(super) async fn check_partition_is_in_bucket(
     require_uploaded(ours.is_empty() || published_until >= bounds.end, || {
         format!("{id} has not sealed and published the offsets from {published_until} on")
     })?;
-    let published =
-        manifest.offsets.iter().map(|it| (ConsumerKey { kind: it.kind, id: it.id }, it.offset));
+    let published = manifest.offsets.iter().map(|it| (ConsumerKey::from(it), it.offset));
     let is_published = published.collect::<HashSet<_>>() == offsets.into_iter().collect();
     require_uploaded(is_published, || format!("the bucket lacks consumer offsets of {id}"))?;
     let keys = tier.store.list(&incarnation.to_string()).await.map_err(TierError::from)?;

@@ -17,8 +17,8 @@ use crate::data_dir::{DataDir, durable, read_file_prefix, sync_dir};
 use crate::lifecycle::backup_copier::to_io_error;
 
 /// The name of a dummy entry in the file list of the bucket's catalog. It marks a catalog that was
-/// written by a copy of a data directory, before the operator confirmed that the copy replaces the
-/// original. A restore never creates a file with this name.
+/// written by an unconfirmed copy of a data directory, as releases up to 0.1.6 allowed. A restore
+/// never creates a file with this name.
 pub(super) const UNCONFIRMED_OWNER_MARKER: &str = "tier-owner.unconfirmed";
 
 /// Reads the owner record. Returns `None` if it is missing or damaged.
@@ -81,17 +81,28 @@ pub(super) fn record_dir_as_original(dir: &DataDir) -> Result<(), IoError> {
     write_record(dir, ORIGIN_FILE, &current_dir_identity(dir)?.encode())
 }
 
-/// Whether the data directory may be a copy of another one: its inode, creation time or machine
-/// differs from the values in `ORIGIN_FILE`. False if those values were never recorded.
+/// Whether `ORIGIN_FILE` has this directory's complete identity.
+pub(super) fn is_dir_recorded_as_original(dir: &DataDir) -> bool {
+    recorded_dir_identity(dir).is_some_and(|it| current_dir_identity(dir).ok() == Some(it))
+}
+
+/// Whether the data directory may be a copy of another one: its identity differs from that in
+/// `ORIGIN_FILE`. False if none was ever recorded.
 pub(super) fn may_be_copied_dir(dir: &DataDir) -> bool {
-    let path = dir.root().join(ORIGIN_FILE);
-    if !path.exists() {
+    if !dir.root().join(ORIGIN_FILE).exists() {
         // `ORIGIN_FILE` is written before the bucket's catalog is first saved locally. If a saved
         // catalog exists, `ORIGIN_FILE` was therefore lost, and a copy cannot be ruled out.
         return dir.root().join(SAVED_CATALOG_FILE).exists();
     }
-    let recorded = read_file_prefix(&path, 4096).ok().and_then(|bytes| Origin::decode(&bytes).ok());
-    recorded.is_none() || recorded != current_dir_identity(dir).ok()
+    let identities = recorded_dir_identity(dir).zip(current_dir_identity(dir).ok());
+    // A record of the first version has no subvolume.
+    identities.is_none_or(|(recorded, current)| {
+        recorded != current && recorded != Origin { subvolume: 0, ..current }
+    })
+}
+
+fn recorded_dir_identity(dir: &DataDir) -> Option<Origin> {
+    Origin::decode(&read_file_prefix(&dir.root().join(ORIGIN_FILE), 4096).ok()?).ok()
 }
 
 fn current_dir_identity(dir: &DataDir) -> Result<Origin, IoError> {
@@ -101,6 +112,7 @@ fn current_dir_identity(dir: &DataDir) -> Result<Origin, IoError> {
         inode: root.ino(),
         born_ns: born.map_or(0, |born| born.as_nanos() as u64),
         machine: fs::read("/etc/machine-id").map_or(0, |id| xxh3(&id)),
+        subvolume: corelog_runtime::subvolume_id(dir.root()).unwrap_or(0),
     })
 }
 

@@ -49,8 +49,8 @@ pub struct TierStatus {
     pub is_fenced: bool,
     /// The directory was restored read-only, and never writes to the bucket.
     pub is_read_only: bool,
-    /// The directory may be a copy. It deletes no inherited object until the entry `tier-confirm`
-    /// is created in it, as `corelog-broker tier confirm` does.
+    /// The directory may be a copy. It only reads the bucket until it takes it over, or until the
+    /// entry `tier-confirm` is created in it, as `corelog-broker tier confirm` does.
     pub is_provisional: bool,
     /// The bucket's catalog has changes that the local one lacks. Nothing is written to the bucket.
     pub is_outdated: bool,
@@ -145,7 +145,7 @@ impl TierWorker {
         }
         state.confirm_ownership_if_marker_exists();
         if owner_file::may_be_copied_dir(&state.dir) {
-            state.bucket_ownership.set_provisional(true);
+            state.status().is_provisional = true;
             state.events.log_copied_data_dir_needs_confirmation(
                 &state.dir.root().join(OWNERSHIP_CONFIRMATION_MARKER),
             );
@@ -157,6 +157,10 @@ impl TierWorker {
             let work =
                 or(worker.monitor_disk_space_and_ownership_marker(), worker.run(view, at_startup));
             block_on(or(async { stopped.await.unwrap_or_default() }, work));
+            // A partition may have found the new owner before this thread did.
+            if let Ok(Some(owner)) = owner_file::read(&worker.dir) {
+                worker.record_if_ownership_lost(owner);
+            }
         };
         let thread = thread::Builder::new().name("corelog-bucket".to_owned()).spawn(run)?;
         Ok(Some(TierWorker { state, thread: Mutex::new(Some((stop, thread))) }))
@@ -180,7 +184,6 @@ impl TierWorker {
         TierStatus {
             is_current: state.is_bucket_catalog_current(),
             is_fenced: state.bucket_ownership.is_fenced(),
-            is_provisional: state.bucket_ownership.is_provisional(),
             is_new: self.is_new_data_dir(),
             ..status
         }
@@ -254,7 +257,7 @@ impl WorkerState {
                 }
                 Err(TierError::Closed) => return,
                 Err(error @ TierError::Fenced) => {
-                    self.record_ownership_lost(publisher.bucket.owner());
+                    self.record_if_ownership_lost(publisher.bucket.owner());
                     return self.events.log_tier_fenced(self.tier.store.location(), &error);
                 }
                 Err(error) => self.back_off(&error, &mut retry).await,
@@ -281,7 +284,7 @@ impl WorkerState {
             }) {
                 Ok(()) => {
                     self.request_catalog_publication();
-                    self.bucket_ownership.set_provisional(false);
+                    self.status().is_provisional = false;
                     self.events.log_operator_confirmed_copied_data_dir(self.tier.store.location());
                 }
                 Err(error) => self.events.log_tier_state_write_failed(&error),

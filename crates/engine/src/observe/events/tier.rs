@@ -54,14 +54,14 @@ impl EventLogger {
 
     pub(crate) fn log_copied_data_dir_needs_confirmation(&self, marker: &Path) {
         emit!(self, "tier_unconfirmed", "corelog::tier", WARN, { marker = %marker.display(), },
-            "this data directory was copied or moved; it takes the bucket over but deletes nothing \
-             that it inherited; if it replaces the original, run `corelog-broker tier confirm`; \
-             otherwise stop both and run `corelog-broker tier take-over` on the original");
+            "this data directory was copied or moved, so it only reads the bucket and uploads \
+             nothing; if it replaces the original, run `corelog-broker tier confirm`, or \
+             `corelog-broker tier take-over` if the original has run since it was copied");
     }
 
     pub(crate) fn log_operator_confirmed_copied_data_dir(&self, location: &str) {
         emit!(self, "tier_confirmed", "corelog::tier", INFO, { location, },
-            "this data directory is confirmed; its deletions now reach the bucket");
+            "this data directory is confirmed; it now writes to the bucket");
     }
 
     pub(crate) fn log_file_restored_from_copy(&self, path: &Path) {

@@ -45,11 +45,9 @@ impl<P: Platform> UploadRound<'_, P> {
             }
         }
         let stored = self.state.bucket_manifest_state.as_ref();
-        let is_inherited =
-            stored.is_none_or(|stored| stored.segments_kept_until_ownership_confirmed.is_some());
         for LossMarker { key, offsets: gap } in listing
             .loss_markers()
-            .filter(|marker| marker.offsets.end > manifest.start && !is_inherited)
+            .filter(|marker| marker.offsets.end > manifest.start && stored.is_some())
         {
             // All of the bucket's records of accepted losses were copied into the local state when
             // the bucket was first read. If one is missing locally, the acceptance was withdrawn
@@ -83,7 +81,7 @@ impl<P: Platform> UploadRound<'_, P> {
                 garbage.push(key.to_owned());
             }
         }
-        if is_inherited {
+        if stored.is_none() {
             garbage.clear();
         }
         if !garbage.is_empty()

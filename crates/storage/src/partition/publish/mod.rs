@@ -16,6 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_format::tier::MANIFEST_COPY_FILE;
 use corelog_io::task::boxed;
 use corelog_io::{Clock, Platform, Spawn};
 
@@ -26,7 +27,7 @@ use super::files::LogFiles;
 use super::repair::Repairer;
 use super::startup_offsets::RestoreAction;
 use crate::condition::{Condition, Operation};
-use crate::dir::manifest_copy;
+use crate::dir::{FileContent, manifest_copy};
 use crate::notice::Notice;
 use crate::signal::run_with_deadline;
 use crate::tier::manifest_rebuild::fetch_manifest;
@@ -151,8 +152,9 @@ impl<P: Platform> Tiering<P> {
         self.state.set(state);
         let (is_stale, now_us) =
             (self.tier.ownership.is_data_dir_outdated(), self.tier.platform.clock().monotonic_us());
+        let is_current = self.remote.is_manifest_current();
         let conditions =
-            state.conditions(self.role(), self.remote.is_manifest_current(), is_stale, now_us);
+            state.conditions(self.role(), is_current, is_stale, self.log.is_fenced(), now_us);
         self.log.partition().set_conditions(&conditions);
     }
 
@@ -329,6 +331,27 @@ impl<P: Platform> Tiering<P> {
 }
 
 impl<P: Platform> LogFiles<P> {
+    /// Whether [`Condition::Fenced`] holds.
+    pub(super) fn is_fenced(&self) -> bool {
+        self.shared.bucket_ownership().has_other_owner() && !self.shared.has_replicas()
+    }
+
+    /// If tiering is turned off and the log needs nothing from its former bucket, removes the
+    /// consumer offsets from the copy of the bucket's manifest. A later loss of the offsets file
+    /// then does not make retention wait for that bucket. After a failure, the next startup retries.
+    pub(super) async fn stop_relying_on_offsets_in_bucket(&self) {
+        let (disk, place) = (self.shared.platform().disk(), &self.location);
+        if self.is_independent_of_bucket()
+            && self.status.conditions().most_severe() == Condition::Serving
+            && let Ok(Some(mut copy)) =
+                manifest_copy::load(disk, &place.dir, place.incarnation).await
+        {
+            copy.offsets.clear();
+            let bytes = copy.encode();
+            let _ = self.dir.write_atomically(MANIFEST_COPY_FILE, FileContent::Bytes(&bytes)).await;
+        }
+    }
+
     /// Whether tiering is turned off, and the log waits for nothing that only its former bucket can
     /// supply. It may still have evicted messages.
     pub(crate) fn is_independent_of_bucket(&self) -> bool {

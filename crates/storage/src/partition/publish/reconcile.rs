@@ -75,11 +75,7 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let start = remote.manifest.borrow().start;
         let end = merged.last().map_or(start.max(stored.start), |last| last.end);
-        let inherited = tier.ownership.is_provisional().then(|| {
-            let trimmed = stored.segments.iter().take_while(|s| s.end <= start);
-            trimmed.chain(&merged).copied().collect()
-        });
-        let is_outdated = is_lost || is_lowered || *inherited.as_ref().unwrap_or(&merged) != listed;
+        let is_outdated = is_lost || is_lowered || merged != listed;
         self.state.unpublished_uploads.retain(|pending| pending.base >= end);
         if self.state.unpublished_uploads.first().is_some_and(|first| first.base != end) {
             self.state.unpublished_uploads.clear();
@@ -116,7 +112,6 @@ impl<P: Platform> UploadRound<'_, P> {
             visible_start_offset: stored.first_visible_offset(),
             consumer_offsets_checksum: consumer_offsets_checksum_of(&stored.offsets),
             needs_rewrite: is_outdated,
-            segments_kept_until_ownership_confirmed: inherited,
             ..BucketManifestState::default()
         });
         remote.manifest.borrow_mut().offsets =

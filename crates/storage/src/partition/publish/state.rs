@@ -151,8 +151,9 @@ impl PartitionTieringState {
         role: BucketRole,
         is_manifest_current: bool,
         is_stale: bool,
+        is_fenced: bool,
         monotonic_us: u64,
-    ) -> [(Condition, bool); 4] {
+    ) -> [(Condition, bool); 5] {
         let (job, is_early) = (
             self.job(TierJob::UpdateBucket),
             !self.time_until_startup_deadline(monotonic_us).is_zero(),
@@ -165,9 +166,7 @@ impl PartitionTieringState {
             job.has_disk_error
         };
         let (is_starting, is_behind) = match (self.bucket_end, role) {
-            // A directory that was restored as read-only never writes to the bucket, so it does not
-            // matter whether the bucket is ahead. For a fenced node it does, because that node may
-            // later take the bucket over.
+            // A read-only run assigns no offsets, so it does not matter whether the bucket is ahead.
             (BucketEndComparison::NotAhead, _) | (_, BucketRole::ReadOnly) => (false, false),
             (BucketEndComparison::AheadOfLocalLog, BucketRole::Undecided) => (is_early, !is_early),
             (BucketEndComparison::AheadOfLocalLog, BucketRole::Owner | BucketRole::Fenced) => {
@@ -182,6 +181,7 @@ impl PartitionTieringState {
         let may_compare =
             matches!(role, BucketRole::Owner | BucketRole::Undecided) || job.is_queued;
         [
+            (Condition::Fenced, is_fenced),
             (Condition::BehindBucket, is_behind),
             (Condition::Diverged, self.is_diverged_from_bucket),
             (Condition::Starting, is_starting),

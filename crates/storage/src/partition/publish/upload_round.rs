@@ -76,9 +76,6 @@ pub(super) struct BucketManifestState {
     pub(super) needs_rewrite: bool,
     /// Whether this run's last write produced the manifest.
     pub(super) is_written_by_this_run: bool,
-    /// The manifest's segments, while this node's ownership of the bucket is not confirmed yet.
-    /// Until it is, they stay in the manifest even if retention deletes them locally.
-    pub(super) segments_kept_until_ownership_confirmed: Option<Vec<RemoteSegment>>,
 }
 
 impl<P: Platform> Tiering<P> {
@@ -131,15 +128,10 @@ impl<P: Platform> Tiering<P> {
         let has_changed = |offsets: Vec<_>| {
             stored.consumer_offsets_checksum != consumer_offsets_checksum_of(&offsets)
         };
+        let known = self.remote.manifest.borrow();
         stored.needs_rewrite
-            || match stored.segments_kept_until_ownership_confirmed {
-                Some(_) => !self.tier.ownership.is_provisional(),
-                None => {
-                    let known = self.remote.manifest.borrow();
-                    let visible_start = self.log.visible_start_for_bucket().min(known.end());
-                    stored.start_offset < known.start || stored.visible_start_offset < visible_start
-                }
-            }
+            || stored.start_offset < known.start
+            || stored.visible_start_offset < self.log.visible_start_for_bucket().min(known.end())
             || (has_elapsed(
                 self.tier.config.offsets_every,
                 stored.written_at_us,
@@ -436,15 +428,6 @@ impl<P: Platform> UploadRound<'_, P> {
         manifest.segments.extend(&self.state.unpublished_uploads);
         let listed = manifest.segments.len();
         manifest.trim(manifest.start.max(stored.start_offset));
-        let is_provisional = stored.segments_kept_until_ownership_confirmed.is_some()
-            && tier.ownership.is_provisional();
-        if let Some(inherited) =
-            stored.segments_kept_until_ownership_confirmed.as_ref().filter(|_| is_provisional)
-        {
-            let trimmed = inherited.partition_point(|segment| segment.end <= manifest.start);
-            manifest.segments.splice(..0, inherited[..trimmed].iter().copied());
-            manifest.start = stored.start_offset;
-        }
         (manifest.generation, manifest.sequence) = (generation, stored.sequence + 1);
         // The log's last timestamp is an upper bound for every batch, including batches that
         // retention has deleted.
@@ -452,14 +435,10 @@ impl<P: Platform> UploadRound<'_, P> {
             manifest.last_timestamp.max(log.writer_view.extent().last_timestamp);
         manifest.offsets = log.partition().consumer_offset_entries().unwrap_or(manifest.offsets);
         let has_dropped = manifest.start > stored.start_offset || manifest.segments.len() < listed;
-        let is_confirmed =
-            stored.segments_kept_until_ownership_confirmed.is_some() && !is_provisional;
         self.state.is_garbage_scan_current &=
-            !has_dropped && !is_confirmed && !self.state.has_objects_not_in_manifest;
-        // An unconfirmed owner publishes no deletion.
-        let visible_start = if is_provisional { 0 } else { log.visible_start_for_bucket() };
-        let manifest =
-            PublishedManifest::new(manifest, visible_start.max(stored.visible_start_offset));
+            !has_dropped && !self.state.has_objects_not_in_manifest;
+        let visible_start = log.visible_start_for_bucket().max(stored.visible_start_offset);
+        let manifest = PublishedManifest::new(manifest, visible_start);
         let key = manifest_key(manifest.incarnation);
         let write = tier.store.put_if(&key, manifest.encode().into(), stored.version.as_ref());
         let version = match write.await {
@@ -480,8 +459,6 @@ impl<P: Platform> UploadRound<'_, P> {
             written_at_us: tier.now_us(),
             needs_rewrite: false,
             is_written_by_this_run: true,
-            segments_kept_until_ownership_confirmed: is_provisional
-                .then(|| manifest.segments.clone()),
         });
         let has_first_offsets = !manifest.offsets.is_empty()
             && stored.consumer_offsets_checksum == consumer_offsets_checksum_of(&[]);

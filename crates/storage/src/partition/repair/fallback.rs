@@ -150,15 +150,18 @@ impl<P: Platform> Repairer<P> {
                 .await
                 .is_some_and(|it| it.base_timestamp >= time);
         let limit = if is_next { damaged.end } else { u64::MAX };
-        let failure =
-            match boxed(read::offset_at_time_in_bucket(&self.log, remote, time, || limit)).await {
-                Ok(None) if !is_next => None,
-                Ok(found) => return Ok(found.or(Some(resume))),
-                Err(PollError::Fetching) => return Err(PollError::Fetching),
-                Err(PollError::Corrupt { .. }) => None,
-                // A bucket that could not be read is no evidence that the messages are lost.
-                Err(error) => Some(error),
-            };
+        let lookup = async {
+            let found = read::offset_at_time_in_bucket(&self.log, remote, time, || limit).await?;
+            let Some(found) = found.or(is_next.then_some(resume)) else { return Ok(None) };
+            read::check_no_loss_precedes(&self.log, remote, found).await.map(|()| Some(found))
+        };
+        let failure = match boxed(lookup).await {
+            Ok(None) | Err(PollError::Corrupt { .. }) => None,
+            Ok(found) => return Ok(found),
+            Err(PollError::Fetching) => return Err(PollError::Fetching),
+            // A bucket that could not be read is no evidence that the messages are lost.
+            Err(error) => Some(error),
+        };
         // Wait for a repair attempt. If it succeeds, the caller repeats the lookup on the repaired
         // file.
         let Some(segment) = self.log.base_offset_of_segment_containing(resume - 1) else {

@@ -106,6 +106,10 @@ impl TestWorld {
                 node.ownership.restrictions.set_backup();
                 node.log = Log::open(shared, default_location(), config).await.unwrap().0;
             }
+            Condition::Fenced => {
+                node.ownership.restrictions.set_superseded();
+                node.log = Log::open(shared, default_location(), config).await.unwrap().0;
+            }
             Condition::BehindBucket => {
                 self.restore_disk(&older);
                 node = self.start_node().await;
@@ -426,8 +430,8 @@ fn a_fenced_directory_does_not_reuse_offsets_that_the_bucket_holds() {
             assert!(matches!(world.claim_bucket(&node).await, Err(TierError::Fenced)));
             world.sleep_secs(10).await;
             let refusal = world.run_operation(&node.log, Operation::Append).await.err();
-            let expected = is_outdated.then(|| Condition::BehindBucket.to_string());
-            assert_eq!(refusal, expected, "outage: {has_outage}");
+            let expected = if is_outdated { Condition::BehindBucket } else { Condition::Fenced };
+            assert_eq!(refusal, Some(expected.to_string()), "outage: {has_outage}");
         });
     }
 }
@@ -550,6 +554,7 @@ fn a_retention_pass_names_the_reason_for_which_a_condition_makes_it_wait() {
         (Condition::Starting, Some(BucketUnread)),
         (Condition::OffsetsUnread, Some(OffsetsUnknown)),
         (Condition::RestoredBackup, Some(NotOwner)),
+        (Condition::Fenced, Some(NotOwner)),
         (Condition::Diverged, Some(BucketDiffers)),
         (Condition::BehindBucket, Some(BucketDiffers)),
         (Condition::Poisoned, Some(RetentionWait::Fault)),

@@ -117,6 +117,37 @@ fn a_damaged_header_between_index_entries_loses_only_one_batch() {
 }
 
 #[test]
+fn a_lookup_by_time_reports_damage_that_a_rebuilt_manifest_has_no_timestamp_for() {
+    // The last batch of an object is damaged, or the whole object is missing.
+    for (segment, is_missing) in [(1, false), (1, true), (2, false), (2, true)] {
+        let world = TestWorld::new();
+        world.sim.run(async {
+            let (node, model) = world.start_with_evicted_segments(3).await;
+            node.log.close().await.unwrap();
+            let key = world.object_key(segment, FileKind::Log);
+            match is_missing {
+                true => world.remove_object(&key),
+                false => modify_object(&world, &key, |log| *log.last_mut().unwrap() ^= 1),
+            }
+            world.remove_object(&manifest_key(3));
+            world.sim.disk().delete(default_location().dir.join(MANIFEST_COPY_FILE)).unwrap();
+            let node = world.start_node().await;
+            world.sleep_secs(20).await;
+            let at = |batch: usize| From::Timestamp(model.batches[batch].1.base_timestamp);
+            let end = 10 * (segment as u64 + 1);
+            let hidden = poll(&node.log, at(5 * segment + 4), 1, 1).await;
+            assert!(
+                matches!(hidden, Err(PollError::Corrupt { resume_offset: Some(at), .. }) if at == end),
+                "segment {segment}, missing: {is_missing}: {hidden:?}"
+            );
+            let elsewhere = if segment == 1 { 11 } else { 9 };
+            let found = poll(&node.log, at(elsewhere), 1, 1).await.unwrap();
+            assert_eq!(found.next_offset, 2 * elsewhere as u64 + 1);
+        });
+    }
+}
+
+#[test]
 fn a_missing_object_is_reported_as_corrupt_until_it_is_restored() {
     let world = TestWorld::new();
     world.sim.run(async {

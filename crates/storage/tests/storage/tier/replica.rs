@@ -279,3 +279,16 @@ fn retries_of_a_refused_upload_from_a_peer_add_no_objects() {
         });
     }
 }
+
+#[test]
+fn a_fenced_replica_still_appends_its_leaders_batches() {
+    let world = TestWorld::new();
+    world.sim.run(async {
+        let node = start_replica(&world).await;
+        append_segments(&world, &node, &[10]).await;
+        node.ownership.restrictions.set_superseded();
+        world.sleep_secs(1).await;
+        append_segments(&world, &node, &[20]).await;
+        assert_eq!(node.log.bounds().end, 20);
+    });
+}

@@ -158,9 +158,12 @@ fn after_a_restore_the_former_owner_neither_publishes_nor_evicts_nor_deletes() {
         let store = world.store.shared();
         let (catalog, ()) = take_over(&*store, 99, 0, |_| Ok::<_, TierError>(())).await.unwrap();
         let claimed = claim_partition(&*store, 3, catalog.generation).await.unwrap();
+        // The former owner accepts appends only until it learns of the restore.
+        world.start_store_outage(Duration::ZERO);
         node.log.trim(20).await.unwrap();
         world.append_segment(&node, &mut model, 5, 10).await;
         world.append_segment(&node, &mut model, 5, 10).await;
+        world.clear_store_faults();
         world.sleep_secs(60).await;
         assert!(node.ownership.is_fenced());
         assert_eq!((world.bucket_manifest(), world.object_count()), (claimed, 6));

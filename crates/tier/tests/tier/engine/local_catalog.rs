@@ -4,7 +4,6 @@
 use std::fs;
 use std::process::Command;
 
-use corelog::format::tier::RemoteCatalog;
 use corelog::streams::rebuild_catalog;
 use corelog::tier::{CatalogConflict, restore};
 use corelog::{PartitionId, TopicConfig, TopicUpdate};
@@ -214,27 +213,11 @@ fn a_copied_data_directory_deletes_no_objects_until_the_operator_confirms_it_as_
     assert!(Command::new("cp").arg("-a").args(paths).status().unwrap().success());
     let (engine, client) = fixture.open("copy");
     client.catalog().delete_stream("shop").wait().unwrap();
-    wait_for_catalog_upload(&client);
-    // Force a second catalog upload as a barrier: if the first one caused objects to be deleted,
-    // that is finished before the second.
-    client.catalog().create_stream("more").wait().unwrap();
-    wait_for_catalog_upload(&client);
-    engine.close_blocking().unwrap();
-    let stored = || RemoteCatalog::decode(&fixture.bucket_catalog_bytes().unwrap()).unwrap();
-    assert!(stored().ended.is_empty() && stored().files[0].0 == "tier-owner.unconfirmed");
-    let (_original, original) = fixture.open("data");
-    wait_for_tier_status(&original, "fenced", |it| it.is_fenced);
-    assert_messages(&original, PARTITION, 0..9, 1);
-
-    let (engine, client) = fixture.open("copy");
-    assert!(tier_status(&client).is_provisional && !tier_status(&original).is_provisional);
+    assert!(tier_status(&client).is_provisional);
+    assert_eq!(fixture.object_keys(incarnation).len(), 5);
     fs::create_dir(fixture.path("copy/tier-confirm")).unwrap();
     fixture.wait_for_object_count(incarnation, 1);
     engine.close_blocking().unwrap();
-    assert!(stored().files.is_empty());
-    fs::rename(fixture.path("copy"), fixture.path("renamed")).unwrap();
-    let (_engine, client) = fixture.open("renamed");
-    assert!(!tier_status(&client).is_provisional);
 }
 
 /// `catalog.tier` is the local copy of the bucket's catalog. It can be stale, because older

@@ -8,6 +8,7 @@ mod exact_trims;
 mod fault_injection;
 mod hand_over;
 mod outages;
+mod ownership;
 mod restores;
 mod take_over_catalogs;
 mod take_over_logs;
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use corelog::backup::BackupOptions;
 use corelog::consumers::ConsumerKey;
 use corelog::error::TakeOverError;
 use corelog::format::Identifier;
@@ -89,7 +91,10 @@ fn fixture_with_backup() -> Fixture {
         std::fs::write(fixture.path("old/users"), "alice").unwrap();
         append(client, PARTITION, 0..6, 1);
         crate::support::wait_for_evicted_segments(client, 1);
-        client.backup(fixture.path("backup")).wait().unwrap();
+        client
+            .backup_with(fixture.path("backup"), BackupOptions::default().refer_to_bucket(true))
+            .wait()
+            .unwrap();
     });
     fixture
 }

@@ -38,7 +38,6 @@ fn a_read_only_restore_serves_polls_without_writing_and_can_take_over_later() {
     }
     let (engine, client) =
         open_with_client(fixture.builder("drill").tier(watched.delete_after(Duration::ZERO)));
-    append(&client, PARTITION, 4..9, 2);
     assert_messages(&client, PARTITION, 0..4, 1);
     client.catalog().delete_stream("shop").wait().unwrap();
     upload_all(&fixture, "old");

@@ -2,28 +2,41 @@
 //! the files that the application keeps in the bucket, such as `users`.
 
 use std::fs;
-use std::sync::{Once, mpsc};
 use std::time::Duration;
 
 use corelog::error::{HandOverError, TakeOverError};
 use corelog::format::tier::{RemoteCatalog, RemoteManifest};
 use corelog::streams::rebuild_catalog;
 use corelog::tier::{Adjustment, hand_over, restore};
-use corelog::{Ack, PartitionId, TopicConfig};
+use corelog::{Ack, Client, PartitionId, TopicConfig};
 use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, Store};
 use futures_lite::future::block_on;
 
-use super::fault_injection::fault_injecting_tier;
 use super::{
     SECOND_TOPIC_PARTITION, add_topic, consumer_key, copy_path, expect_take_over_error,
     file_checksums, fixture_with_backup, run_with_bucket, run_without_bucket,
-    take_over_keeping_local_logs, try_take_over, upload_all, upload_and_restore,
+    take_over_keeping_local_logs, tier_with_users_file, try_take_over, upload_all,
+    upload_and_restore,
 };
 use crate::support::{
     Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload,
     wait_for_evicted_segments,
 };
+
+/// Leaves the bucket as releases up to 0.1.6 did after `work` on the copied directory `name`: with
+/// all its objects, and with a marked catalog that records no deletion.
+fn run_as_unconfirmed_owner(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
+    fs::create_dir(fixture.path(name).join("tier-confirm")).unwrap();
+    let tier = tier_with_users_file(fixture).delete_after(Duration::from_secs(3600));
+    let (engine, client) = open_with_client(fixture.builder(name).tier(tier));
+    work(&client);
+    engine.close_blocking().unwrap();
+    let mut catalog = RemoteCatalog::decode(&fixture.bucket_catalog_bytes().unwrap()).unwrap();
+    catalog.ended.clear();
+    catalog.files.push(("tier-owner.unconfirmed".to_owned(), Vec::new()));
+    block_on(fixture.store.put("catalog", catalog.encode().into())).unwrap();
+}
 
 #[test]
 fn a_bucket_take_over_merges_local_and_bucket_streams_topics_groups_and_files() {
@@ -63,7 +76,7 @@ fn taking_the_bucket_back_from_a_copied_data_directory_undoes_the_copys_deletion
     upload_all(&fixture, "old");
     copy_path(&fixture, "old", "copy");
     fs::write(fixture.path("copy/users"), "nobody").unwrap();
-    run_with_bucket(&fixture, "copy", |client| {
+    run_as_unconfirmed_owner(&fixture, "copy", |client| {
         client.store_offset(PARTITION, consumer_key(), 5, Ack::Durable).wait().unwrap();
         let key = format!("{}/manifest", fixture.incarnations_in_bucket()[0]);
         let manifest = || block_on(fixture.store.get(&key)).unwrap().0;
@@ -185,7 +198,7 @@ fn a_take_over_by_a_backup_ignores_names_and_users_uploaded_by_a_copied_data_dir
     fs::write(fixture.path("backup/users"), "alice").unwrap();
     copy_path(&fixture, "old", "copy");
     fs::write(fixture.path("copy/users"), "nobody").unwrap();
-    run_with_bucket(&fixture, "copy", |client| {
+    run_as_unconfirmed_owner(&fixture, "copy", |client| {
         client.catalog().rename_stream("shop", "staging").wait().unwrap();
         wait_for_catalog_upload(client);
     });
@@ -262,34 +275,4 @@ fn a_cluster_member_can_take_over_a_bucket_only_if_the_bucket_has_no_newer_data(
     run_without_bucket(&fixture, "old", |client| append(client, PARTITION, 6..7, 1));
     upload_all(&fixture, "old");
     assert!(matches!(expect_take_over_error(&fixture, "member"), TakeOverError::OutdatedMember));
-}
-
-/// A copied data directory marks the bucket's catalog as unconfirmed until an operator confirms the
-/// copy as the owner. A take-over ignores the deletions in such a catalog and expects their objects
-/// to exist, so the mark must be removed before any object is deleted.
-#[test]
-fn a_copied_directory_records_its_confirmed_ownership_in_the_bucket_before_deleting() {
-    let fixture = Fixture::with_evicted_segments();
-    let incarnation = fixture.incarnations_in_bucket()[0];
-    copy_path(&fixture, "data", "copy");
-    run_without_bucket(&fixture, "copy", |client| {
-        client.catalog().delete_stream("shop").wait().unwrap()
-    });
-    let (marker, store, first) =
-        (fixture.path("copy/tier-confirm"), fixture.store.clone(), Once::new());
-    let (sender, catalog_at_deletion) = mpsc::channel();
-    let tier = fault_injecting_tier(&fixture, move |key, writes| {
-        if writes && key == "catalog" {
-            first.call_once(|| fs::create_dir(&marker).unwrap());
-            return Ok(Duration::from_millis(500));
-        }
-        if writes && key.contains('/') {
-            let _ = sender.send(block_on(store.get("catalog")).unwrap().0);
-        }
-        Ok(Duration::ZERO)
-    });
-    let _engine = fixture.builder("copy").tier(tier.delete_after(Duration::ZERO)).open().unwrap();
-    let stored = catalog_at_deletion.recv_timeout(super::PROCEDURE_TIMEOUT).unwrap();
-    let stored = RemoteCatalog::decode(&stored).unwrap();
-    assert_eq!((stored.ended, stored.files), (vec![incarnation], vec![]));
 }

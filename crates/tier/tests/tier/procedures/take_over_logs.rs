@@ -20,8 +20,8 @@ use super::{
     with_tier_owner_file_hidden,
 };
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload,
-    wait_for_tier_status,
+    Fixture, PARTITION, append, append_until_fenced, assert_messages, open_with_client,
+    wait_for_catalog_upload, wait_for_tier_status,
 };
 
 const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
@@ -58,7 +58,7 @@ fn a_backup_that_takes_over_the_bucket_catches_up_with_it_and_fences_the_running
             matches!(&changes[..], [(PARTITION, Adjustment::Extended(by))] if *by == (6..14)),
             "{changes:?}"
         );
-        append(old, PARTITION, 14..20, 1);
+        append_until_fenced(old, PARTITION, 14..20);
         wait_for_tier_status(old, "fenced", |it| it.is_fenced);
     });
     run_with_bucket(&fixture, "backup", |client| {

@@ -1,8 +1,10 @@
 //! Retention and appends wait only as long as the cause lasts, with tiering on or turned off.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
+use corelog::backup::BackupOptions;
 use corelog::stats::RetentionWait;
 use corelog::streams::rebuild_catalog;
 use corelog::tier::{CatalogConflict, OnDivergence, take_over};
@@ -82,7 +84,13 @@ fn retention_visibly_waits_for_an_outdated_catalog_until_the_operator_keeps_it()
     copy_path(&fixture, "data", "untiered");
     run_without_bucket(&fixture, "untiered", |client| {
         wait_for_reasons(client, &[RetentionWait::CatalogOutdated]);
-        assert!(client.backup(fixture.path("backup")).wait().unwrap().needs_take_over);
+        assert!(
+            client
+                .backup_with(fixture.path("backup"), BackupOptions::default().refer_to_bucket(true))
+                .wait()
+                .unwrap()
+                .needs_take_over
+        );
     });
     run_with_bucket(&fixture, "data", |client| {
         wait_for_tier_status(client, "outdated", |it| it.is_outdated);
@@ -93,23 +101,53 @@ fn retention_visibly_waits_for_an_outdated_catalog_until_the_operator_keeps_it()
     });
 }
 
+/// Returns a fixture whose directory `data` has six messages and a consumer offset that the bucket
+/// has too, and the path of the offsets file.
+fn fixture_with_uploaded_offset() -> (Fixture, PathBuf) {
+    let fixture = Fixture::new();
+    let dir = fixture.path("data/streams/0/topics/0/partitions/0");
+    run_without_eviction(&fixture, |client| {
+        create_orders_topic(client, 1, 1 << 20);
+        append(client, PARTITION, 0..1, 1);
+        client.store_offset(PARTITION, consumer_key(), 0, Ack::Durable).wait().unwrap();
+        append(client, PARTITION, 1..6, 1);
+        until("the upload", || dir.join("tier-manifest").exists(), |exists| *exists);
+    });
+    (fixture, dir.join("consumer_offsets"))
+}
+
+#[test]
+fn consumer_offsets_that_are_lost_after_tiering_was_turned_off_do_not_stop_retention() {
+    for is_removed in [true, false] {
+        let (fixture, offsets) = fixture_with_uploaded_offset();
+        run_without_bucket(&fixture, "data", |_| {});
+        match is_removed {
+            true => fs::remove_file(offsets).unwrap(),
+            false => fs::write(offsets, [7; 8192]).unwrap(),
+        }
+        run_without_bucket(&fixture, "data", |client| {
+            expire_all(client);
+            wait_until_all_expired(client);
+        });
+    }
+}
+
 #[test]
 fn lost_consumer_offsets_make_retention_wait_for_the_bucket_even_with_tiering_off() {
-    let fixture = Fixture::new();
+    let (fixture, offsets) = fixture_with_uploaded_offset();
     let tiered = || fixture.builder("data").tier(fixture.tier().local_bytes(u64::MAX));
-    let (engine, client) = open_with_client(tiered());
-    create_orders_topic(&client, 1, 1 << 20);
-    append(&client, PARTITION, 0..1, 1);
-    client.store_offset(PARTITION, consumer_key(), 0, Ack::Durable).wait().unwrap();
-    append(&client, PARTITION, 1..6, 1);
-    let dir = fixture.path("data/streams/0/topics/0/partitions/0");
-    until("the upload", || dir.join("tier-manifest").exists(), |exists| *exists);
-    engine.close_blocking().unwrap();
-    fs::write(dir.join("consumer_offsets"), [7; 8192]).unwrap();
+    fs::write(offsets, [7; 8192]).unwrap();
+    run_without_bucket(&fixture, "data", |_| {});
     run_without_bucket(&fixture, "data", |client| {
         expire_all(client);
         wait_for_reasons(client, &[RetentionWait::OffsetsUnknown]);
-        assert!(client.backup(fixture.path("backup")).wait().unwrap().needs_take_over);
+        assert!(
+            client
+                .backup_with(fixture.path("backup"), BackupOptions::default().refer_to_bucket(true))
+                .wait()
+                .unwrap()
+                .needs_take_over
+        );
     });
     let (_engine, client) = open_with_client(tiered());
     wait_for_reasons(&client, &[RetentionWait::Consumer]);
@@ -155,7 +193,10 @@ fn accepts_append(fixture: &Fixture, name: &str) -> bool {
 /// Backs up to `name`, and returns whether the backup accepts an append, as its report must say.
 fn backup_accepts_append(fixture: &Fixture, builder: EngineBuilder, name: &str) -> bool {
     let (engine, client) = open_with_client(builder);
-    let report = client.backup(fixture.path(name)).wait().unwrap();
+    let report = client
+        .backup_with(fixture.path(name), BackupOptions::default().refer_to_bucket(true))
+        .wait()
+        .unwrap();
     engine.close_blocking().unwrap();
     assert_eq!(accepts_append(fixture, name), !report.needs_take_over, "{name}");
     !report.needs_take_over

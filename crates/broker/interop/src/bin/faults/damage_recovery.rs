@@ -14,7 +14,7 @@ use crate::harness::{Harness, ProcessState};
 /// copy.
 pub const UNREPAIRED_DAMAGE_VIOLATION: &str = "damage was not repaired";
 /// The symptom of a tiered node whose data directory may be a copy and has not been confirmed. Such
-/// a node serves, but deletes no objects from its bucket. Its warning recommends `tier confirm`.
+/// a node serves, but writes nothing to its bucket. Its warning recommends `tier confirm`.
 const DATA_DIR_MAY_BE_COPY_MESSAGE: &str = "the node may be a copy";
 
 /// How long a node runs before the remedy that it recommends is applied.
@@ -93,9 +93,10 @@ fn check_health(harness: &mut Harness, node: usize) -> Result<(), String> {
         // faster than it is uploaded, and the bucket's copy would never be current.
         harness.round_state.is_catalog_churn_paused.store(true, Relaxed);
         let metrics = wait_for("a current catalog", DELAY_BEFORE_REMEDY, || {
-            process
-                .http_get("/metrics")
-                .filter(|it| it.contains("\ncorelog_tier_catalog_current 1"))
+            process.http_get("/metrics").filter(|it| {
+                it.contains("\ncorelog_tier_catalog_current 1")
+                    || it.contains("\ncorelog_tier_unconfirmed 1")
+            })
         });
         harness.round_state.is_catalog_churn_paused.store(false, Relaxed);
         let metrics = metrics.map_err(|_| "the bucket's catalog is not current")?;

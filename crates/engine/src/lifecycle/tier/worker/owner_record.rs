@@ -108,10 +108,12 @@ impl WorkerState {
         }
     }
 
-    /// Records that this directory was fenced, so that later runs do not reclaim the bucket if its
-    /// catalog is lost. A failure is ignored, because the catalog logs it.
-    pub(super) fn record_ownership_lost(&self, owner: Owner) {
-        if owner.is_claimed && !owner_file::owns_no_bucket(&owner) {
+    /// If this run has found another owner, records that, so that later runs refuse appends, and do
+    /// not reclaim the bucket if its catalog is lost. A failure is ignored, because the catalog logs
+    /// it.
+    pub(super) fn record_if_ownership_lost(&self, owner: Owner) {
+        let ownership = &self.bucket_ownership;
+        if ownership.is_fenced() && ownership.has_other_owner() && owner.is_claimed {
             let _ =
                 self.run_on_catalog_thread(move |writer| writer.mark_bucket_claim_fenced(owner.id));
         }

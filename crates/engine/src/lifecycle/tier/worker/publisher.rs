@@ -7,9 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use corelog_format::names;
-use corelog_format::tier::{
-    ORIGIN_FILE, RemoteCatalog, SAVED_CATALOG_FILE, SavedCatalog, generation_of_key,
-};
+use corelog_format::tier::{RemoteCatalog, SAVED_CATALOG_FILE, SavedCatalog, generation_of_key};
+use corelog_io::store::Version;
 use corelog_io::task::boxed;
 use corelog_storage::{Bucket, TierError};
 
@@ -17,7 +16,9 @@ use super::catalog_conflict::{self, CatalogConflict};
 use super::embedder_files::EmbedderFilesAtStartup;
 use super::owner_record::LoadedOwner;
 use super::{POLL_INTERVAL, WorkerState, saved_catalog};
-use crate::catalog::{BucketOwnerClaim, ClaimRule, LocalCatalogInBucketFormat, now_us};
+use crate::catalog::{
+    BucketOwnerClaim, CatalogModel, ClaimRule, LocalCatalogInBucketFormat, now_us,
+};
 use crate::data_dir::FileVersion;
 use crate::lifecycle::tier::new_data_dir;
 use crate::lifecycle::tier::owner_file::{self, UNCONFIRMED_OWNER_MARKER};
@@ -40,12 +41,8 @@ pub(super) struct CatalogPublisher<'a> {
     /// bucket's catalog.
     unverified_startup_catalog: Option<LocalCatalogInBucketFormat>,
     embedder_files_at_startup: EmbedderFilesAtStartup,
-    /// Whether the data directory may be a copy that the operator has not confirmed as the bucket's
-    /// owner. It is sampled once at the start of each publishing round, so that a confirmation
-    /// reaches the bucket before any object is deleted.
-    is_ownership_unconfirmed: bool,
     published_file_fingerprints: Vec<Option<FileVersion>>,
-    bucket_catalog_checked_at: Instant,
+    bucket_catalog_check_due_at: Instant,
     /// The end of the grace period for each deleted or purged incarnation.
     deletion_due_at_by_incarnation: HashMap<u64, Instant>,
 }
@@ -72,9 +69,8 @@ impl<'a> CatalogPublisher<'a> {
             last_owned_generation: generation,
             unverified_startup_catalog: Some(view),
             embedder_files_at_startup: files_at_startup,
-            is_ownership_unconfirmed: state.bucket_ownership.is_provisional(),
             published_file_fingerprints: Vec::new(),
-            bucket_catalog_checked_at: Instant::now(),
+            bucket_catalog_check_due_at: Instant::now(),
             deletion_due_at_by_incarnation: HashMap::new(),
         }
     }
@@ -84,13 +80,20 @@ impl<'a> CatalogPublisher<'a> {
         &mut self,
     ) -> Result<Duration, TierError> {
         let state = self.state;
-        self.is_ownership_unconfirmed = state.bucket_ownership.is_provisional();
+        let is_check_due = Instant::now() >= self.bucket_catalog_check_due_at;
+        if state.status().is_provisional {
+            // A possible copy writes nothing, but learns whether the bucket has another owner.
+            if is_check_due {
+                let local = self.local_catalog()?.catalog;
+                boxed(self.examine_bucket(&local)).await?;
+                self.bucket_catalog_check_due_at = Instant::now() + BUCKET_CATALOG_CHECK_INTERVAL;
+            }
+            return Ok(POLL_INTERVAL);
+        }
         if state.file_fingerprints() != self.published_file_fingerprints {
             state.request_catalog_publication();
         }
-        if !state.is_bucket_catalog_current()
-            || self.bucket_catalog_checked_at.elapsed() >= BUCKET_CATALOG_CHECK_INTERVAL
-        {
+        if !state.is_bucket_catalog_current() || is_check_due {
             let updated = boxed(self.update_bucket_catalog()).await;
             // A full store may accept the catalog only after objects have been deleted.
             if matches!(updated, Err(TierError::Store(_))) {
@@ -105,23 +108,35 @@ impl<'a> CatalogPublisher<'a> {
         Ok(if has_deleted { Duration::ZERO } else { POLL_INTERVAL })
     }
 
+    fn local_catalog(&self) -> Result<LocalCatalogInBucketFormat, TierError> {
+        self.state.run_on_catalog_thread(|writer| {
+            Ok(LocalCatalogInBucketFormat::from_model(&writer.model()))
+        })
+    }
+
+    /// Returns the bucket's catalog and its version, unless this directory may not replace it.
+    async fn examine_bucket(
+        &mut self,
+        local: &RemoteCatalog,
+    ) -> Result<(Option<RemoteCatalog>, Option<Version>), TierError> {
+        let is_forced = self.state.data_dir_contains(FORCE_BUCKET_CLAIM_MARKER)
+            && !owner_file::owns_no_bucket(&self.bucket.owner());
+        let has_common_ancestor = |stored: &RemoteCatalog| {
+            let models = [local, stored].map(|it| CatalogModel::from_bucket_rows(&it.rows));
+            matches!(models, [Ok(ours), Ok(theirs)] if ours.has_common_ancestor(&theirs))
+        };
+        let generation = self.last_owned_generation;
+        self.bucket.examine(&local.partitions, generation, is_forced, has_common_ancestor).await
+    }
+
     /// Reads the bucket's catalog, and replaces it unless it is up to date or newer than the local
     /// one.
     async fn update_bucket_catalog(&mut self) -> Result<(), TierError> {
         let (state, owner) = (self.state, self.bucket.owner());
         let (changes, files) =
             (state.catalog_change_count.load(Ordering::Acquire), state.file_fingerprints());
-        let mut view = state.run_on_catalog_thread(|writer| {
-            Ok(LocalCatalogInBucketFormat::from_model(&writer.model()))
-        })?;
-        let is_forced = state.data_dir_contains(FORCE_BUCKET_CLAIM_MARKER)
-            && !owner_file::owns_no_bucket(&owner);
-        let examined = boxed(self.bucket.examine(
-            &view.catalog.partitions,
-            self.last_owned_generation,
-            is_forced,
-        ))
-        .await;
+        let mut view = self.local_catalog()?;
+        let examined = boxed(self.examine_bucket(&view.catalog)).await;
         let stored = examined.inspect_err(|_| state.request_catalog_publication())?;
         new_data_dir::remove_marker(&state.dir)?;
         state.is_new_data_dir.store(false, Ordering::Relaxed);
@@ -143,10 +158,6 @@ impl<'a> CatalogPublisher<'a> {
             view.catalog.files =
                 state.files_to_publish(newest.files, &mut self.embedder_files_at_startup)?;
             view.catalog.files.retain(|(name, _)| name != UNCONFIRMED_OWNER_MARKER);
-            if self.is_ownership_unconfirmed {
-                view.catalog.ended.clear();
-                view.catalog.files.push((UNCONFIRMED_OWNER_MARKER.to_owned(), Vec::new()));
-            }
             let generation = self.last_owned_generation;
             let remember = |owner: &_| state.store_owner(owner, generation);
             let catalog = boxed(self.bucket.replace(stored, view.catalog, remember)).await?;
@@ -174,13 +185,8 @@ impl<'a> CatalogPublisher<'a> {
         // not apply to a later loss of the bucket's catalog or to a later conflict.
         owner_file::remove_top_level_entry(&state.dir, FORCE_BUCKET_CLAIM_MARKER)?;
         catalog_conflict::clear_conflict(&state.dir)?;
-        self.bucket_catalog_checked_at = Instant::now();
-        // A catalog is published without its tombstones while ownership is unconfirmed. If the
-        // operator confirmed it during this update, do not mark the catalog as published, so that
-        // the next round publishes the tombstones.
-        if self.is_ownership_unconfirmed == state.bucket_ownership.is_provisional() {
-            state.first_unpublished_change_number.store(changes + 1, Ordering::Release);
-        }
+        self.bucket_catalog_check_due_at = Instant::now() + BUCKET_CATALOG_CHECK_INTERVAL;
+        state.first_unpublished_change_number.store(changes + 1, Ordering::Release);
         Ok(())
     }
 
@@ -255,10 +261,10 @@ impl<'a> CatalogPublisher<'a> {
     /// failure is only logged, and the next update retries.
     fn save_local_copy(&self, catalog: RemoteCatalog, pending_directories: Vec<u64>) {
         let state = self.state;
-        let is_first =
-            !state.data_dir_contains(ORIGIN_FILE) && !state.bucket_ownership.is_provisional();
-        let recorded =
-            if is_first { owner_file::record_dir_as_original(&state.dir) } else { Ok(()) };
+        let recorded = match owner_file::is_dir_recorded_as_original(&state.dir) {
+            true => Ok(()),
+            false => owner_file::record_dir_as_original(&state.dir),
+        };
         let copy = SavedCatalog { catalog, unmade: pending_directories };
         if let Err(error) = recorded.and_then(|()| saved_catalog::store(&state.dir, &copy)) {
             state.events.log_tier_state_write_failed(&error);
@@ -294,7 +300,7 @@ impl<'a> CatalogPublisher<'a> {
         let (state, now) = (self.state, Instant::now());
         let due = self.deletion_due_at_by_incarnation.iter().filter(|(_, due)| **due <= now);
         let due: Vec<u64> = due.map(|(ended, _)| *ended).take(CONCURRENT_DELETIONS_MAX).collect();
-        if due.is_empty() || self.is_ownership_unconfirmed || !self.bucket.may_bury() {
+        if due.is_empty() || !self.bucket.may_bury() {
             return Ok(false);
         }
         boxed(self.bucket.bury(&due)).await?;
