@@ -8,6 +8,7 @@ use crate::clients::Registration;
 use crate::deduplication::RecentWrites;
 use crate::limits::PollMemoryReservation;
 use crate::net::migration::PartitionAffinity;
+use crate::serve::auto_commit::UnconfirmedCommit;
 use crate::users::{Principal, User};
 use crate::wire::operation::Operation;
 use corelog::consumers::{ClientId, ConsumerKey, Groups};
@@ -35,6 +36,8 @@ pub(crate) struct Session {
     pub(crate) topic_options_known_to_client: OptionKeys,
     /// The named consumer that this connection used last.
     pub(crate) last_named_consumer: Option<ConsumerKey>,
+    /// The automatic commit of the last request, if it was such a poll.
+    pub(crate) unconfirmed_commit: Option<UnconfirmedCommit>,
 }
 
 impl Session {
@@ -56,6 +59,7 @@ impl Session {
             poll_reservation: PollMemoryReservation::default(),
             topic_options_known_to_client: OptionKeys::Both,
             last_named_consumer: None,
+            unconfirmed_commit: None,
         }
     }
 

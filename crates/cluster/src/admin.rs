@@ -239,7 +239,10 @@ async fn upgrade_feature_level(node: &RunningNode, status: &Status) -> AttemptRe
             }
         }
     }
-    if node.store.state().level < FeatureLevel::HIGHEST {
+    let level = node.store.state().level;
+    if level == FeatureLevel::Two {
+        let _ = node.shared.propose(Command::UpgradeToLevelThree).await;
+    } else if level == FeatureLevel::One {
         let mut others = Vec::new();
         for id in node.store.peers.ids() {
             match node.store.peers.query_stored_offset_ranges(id).await {

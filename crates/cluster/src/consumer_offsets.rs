@@ -5,10 +5,11 @@
 //! any other node, and on a leader before it serves, the replicated offsets are copied to the
 //! engine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::time::{Duration, Instant};
 
+use corelog::consumers::ConsumerKey;
 use corelog::error::{OffsetError, Unavailable};
 use corelog::{Ack, Client};
 use futures_util::future::try_join_all;
@@ -68,15 +69,17 @@ pub(crate) async fn keep_offsets_in_sync(node: &RunningNode) -> io::Result<()> {
 async fn propose_changed_offsets(node: &RunningNode, leader: LeaderId) -> io::Result<()> {
     let changed: WaitersByChangedOffset =
         std::mem::take(&mut *lock(&node.shared.changed_consumer_offsets));
-    let (keys, mut offsets) = (changed.keys().copied().collect::<Vec<_>>(), Vec::new());
-    for keys in keys.chunks(CONCURRENT_ENGINE_CALLS_MAX) {
-        let read = |&(partition, consumer): &(PartitionIncarnation, Consumer)| async move {
-            let found = call_if_incarnation_exists(node, partition, |client| async move {
-                retry(|| client.offset(partition.id(), consumer.into())).await
-            });
-            io::Result::Ok(found.await?.map(|offset| (partition, consumer, offset)))
-        };
-        offsets.extend(try_join_all(keys.iter().map(read)).await?.into_iter().flatten());
+    let partitions: HashSet<_> = changed.keys().map(|(partition, _)| *partition).collect();
+    let mut offsets = Vec::new();
+    for partitions in Vec::from_iter(partitions).chunks(CONCURRENT_ENGINE_CALLS_MAX) {
+        let listed = try_join_all(partitions.iter().map(|it| list_offsets(node, *it))).await?;
+        for (&partition, both) in partitions.iter().zip(listed) {
+            let is_changed = |consumer: Consumer| {
+                changed.contains_key(&(partition, ConsumerKey::from(consumer).without_name()))
+            };
+            let both = both.into_iter().filter(|(consumer, _)| is_changed(*consumer));
+            offsets.extend(both.map(|(consumer, it)| (partition, consumer, it.in_engine)));
+        }
     }
     for offsets in offsets.chunks(OFFSETS_PER_ENTRY) {
         if node.propose_in_term(Command::Offsets(offsets.to_vec()), leader).await.is_err() {
@@ -108,59 +111,65 @@ async fn copy_replicated_to_engine(node: &RunningNode) -> io::Result<()> {
             && state.resync_consumer_offsets_at_index.take().is_some();
         (std::mem::take(&mut state.stale_consumer_offsets), is_all_stale)
     };
-    stale.extend(unreplicated.into_keys());
-    let partitions = if is_all_stale { node.store.catalog.incarnations() } else { Vec::new() };
-    for partitions in partitions.chunks(CONCURRENT_ENGINE_CALLS_MAX) {
-        let compare = partitions.iter().map(|(id, incarnation)| {
-            find_out_of_sync_consumers(node, PartitionIncarnation::new(*id, *incarnation))
-        });
-        stale.extend(try_join_all(compare).await?.into_iter().flatten());
+    stale.extend(unreplicated.into_keys().map(|(partition, _)| partition));
+    if is_all_stale {
+        let all = node.store.catalog.incarnations().into_iter();
+        stale.extend(all.map(|(id, incarnation)| PartitionIncarnation::new(id, incarnation)));
     }
-    for keys in stale.into_iter().collect::<Vec<_>>().chunks(CONCURRENT_ENGINE_CALLS_MAX) {
-        try_join_all(
-            keys.iter()
-                .map(|&(partition, consumer)| write_offset_to_engine(node, partition, consumer)),
-        )
-        .await?;
+    for partitions in Vec::from_iter(stale).chunks(CONCURRENT_ENGINE_CALLS_MAX) {
+        let listed = try_join_all(partitions.iter().map(|it| list_offsets(node, *it))).await?;
+        let mut writes = Vec::new();
+        for (&partition, both) in partitions.iter().zip(listed) {
+            let differing = both.into_iter().filter(|(_, it)| it.in_engine != it.replicated);
+            writes.extend(differing.map(|(consumer, it)| (partition, consumer, it.replicated)));
+        }
+        // Delete first: while a name or its hash has an offset, the engine takes the other for it.
+        let (deletions, stores): (Vec<_>, Vec<_>) =
+            writes.into_iter().partition(|(.., offset)| offset.is_none());
+        for writes in [deletions, stores] {
+            for writes in writes.chunks(CONCURRENT_ENGINE_CALLS_MAX) {
+                try_join_all(writes.iter().map(|write| write_offset_to_engine(node, *write)))
+                    .await?;
+            }
+        }
     }
     Ok(())
 }
 
-async fn find_out_of_sync_consumers(
+/// The two copies of one consumer's offset.
+#[derive(Default)]
+struct OffsetCopies {
+    in_engine: Option<u64>,
+    replicated: Option<u64>,
+}
+
+/// Returns the offsets of `partition`, or none if it was deleted or purged.
+async fn list_offsets(
     node: &RunningNode,
     partition: PartitionIncarnation,
-) -> io::Result<Vec<(PartitionIncarnation, Consumer)>> {
+) -> io::Result<BTreeMap<Consumer, OffsetCopies>> {
     let found = call_if_incarnation_exists(node, partition, |client| async move {
         retry(|| client.log(partition.id()).offsets()).await
     });
-    let found: BTreeMap<Consumer, u64> = found
-        .await?
-        .into_iter()
-        .flatten()
-        .map(|(consumer, offset)| (consumer.into(), offset))
-        .collect();
-    let (state, none) = (node.store.state(), BTreeMap::new());
-    let wanted =
-        state.partitions.get(&partition).map_or(&none, |progress| &progress.consumer_offsets);
-    let all = found.keys().chain(wanted.keys());
-    Ok(all
-        .filter(|consumer| found.get(consumer) != wanted.get(consumer))
-        .map(|consumer| (partition, *consumer))
-        .collect())
+    let mut both: BTreeMap<Consumer, OffsetCopies> = BTreeMap::new();
+    let Some(found) = found.await? else { return Ok(both) };
+    for (consumer, offset) in found {
+        both.entry(consumer.into()).or_default().in_engine = Some(offset);
+    }
+    let state = node.store.state();
+    for (consumer, offset) in
+        state.partitions.get(&partition).iter().flat_map(|it| &it.consumer_offsets)
+    {
+        both.entry(*consumer).or_default().replicated = Some(*offset);
+    }
+    Ok(both)
 }
 
 async fn write_offset_to_engine(
     node: &RunningNode,
-    partition: PartitionIncarnation,
-    consumer: Consumer,
+    (partition, consumer, offset): (PartitionIncarnation, Consumer, Option<u64>),
 ) -> io::Result<()> {
     use corelog::error::storage::OffsetError::{GroupIsGone, NothingStored, OutOfRange, TooMany};
-    let offset = node
-        .store
-        .state()
-        .partitions
-        .get(&partition)
-        .and_then(|progress| progress.consumer_offsets.get(&consumer).copied());
     let put = call_if_incarnation_exists(node, partition, |client| async move {
         let call = || match offset {
             Some(offset) => {
@@ -174,7 +183,7 @@ async fn write_offset_to_engine(
             }
             // The batch with this offset has not reached the partition yet, so retry later.
             Err(OffsetError::Storage(OutOfRange { .. })) => {
-                node.store.state().stale_consumer_offsets.insert((partition, consumer));
+                node.store.state().stale_consumer_offsets.insert(partition);
                 Ok(())
             }
             result => result,

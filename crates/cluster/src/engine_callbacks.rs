@@ -38,6 +38,15 @@ impl Coordinator for NodeCoordinator {
         }
     }
 
+    fn set_appends_refused(&self, incarnation: u64, is_refused: bool) {
+        let Some(shared) = self.0.upgrade() else { return };
+        let mut refusing = lock(&shared.incarnations_refusing_appends);
+        match is_refused {
+            true => refusing.insert(incarnation),
+            false => refusing.remove(&incarnation),
+        };
+    }
+
     fn repair_source(&self, incarnation: u64) -> Arc<dyn RepairSource> {
         Arc::new(PeerRepairSource { shared: self.0.clone(), incarnation })
     }

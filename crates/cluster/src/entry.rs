@@ -55,23 +55,37 @@ impl PartitionIncarnation {
     }
 }
 
-/// The id of a consumer or of a consumer group.
+/// A consumer or a consumer group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(crate) struct Consumer {
-    pub(crate) is_group: bool,
-    pub(crate) id: u32,
+pub(crate) enum Consumer {
+    Numbered(u32),
+    Group(u32),
+    /// Only from `FeatureLevel::Three` on.
+    Named {
+        id: u32,
+        name_hash: u32,
+    },
 }
 
 impl From<ConsumerKey> for Consumer {
-    fn from(key: ConsumerKey) -> Consumer {
-        Consumer { is_group: key.kind == ConsumerKind::ConsumerGroup, id: key.id }
+    fn from(ConsumerKey { kind, id, name_hash }: ConsumerKey) -> Consumer {
+        match kind {
+            ConsumerKind::ConsumerGroup => Consumer::Group(id),
+            ConsumerKind::Consumer if name_hash == 0 => Consumer::Numbered(id),
+            ConsumerKind::Consumer => Consumer::Named { id, name_hash },
+        }
     }
 }
 
 impl From<Consumer> for ConsumerKey {
-    fn from(Consumer { is_group, id }: Consumer) -> ConsumerKey {
-        let kind = if is_group { ConsumerKind::ConsumerGroup } else { ConsumerKind::Consumer };
-        ConsumerKey { kind, id }
+    fn from(consumer: Consumer) -> ConsumerKey {
+        match consumer {
+            Consumer::Numbered(id) => ConsumerKey::numbered(id),
+            Consumer::Group(id) => ConsumerKey::group(id),
+            Consumer::Named { id, name_hash } => {
+                ConsumerKey { name_hash, ..ConsumerKey::numbered(id) }
+            }
+        }
     }
 }
 
@@ -152,6 +166,8 @@ pub(crate) enum Command {
     Upgrade(StartOffsets),
     /// Raises the start offsets of partitions.
     Starts(StartOffsets),
+    /// Raises the cluster from level 2 to level 3.
+    UpgradeToLevelThree,
     /// A proposed batch. This variant is never stored: the leader converts it to `Batch` or
     /// `Dropped` when it appends the entry to its log.
     #[serde(skip)]
@@ -174,14 +190,21 @@ pub(crate) enum FeatureLevel {
     #[default]
     One = 1,
     Two = 2,
+    Three = 3,
 }
 
 impl FeatureLevel {
-    pub(crate) const HIGHEST: FeatureLevel = FeatureLevel::Two;
+    pub(crate) const HIGHEST: FeatureLevel = FeatureLevel::Three;
 
     /// Returns the lowest level that supports `entry`.
     pub(crate) fn required_by(entry: &Entry) -> FeatureLevel {
-        match entry.payload {
+        match &entry.payload {
+            EntryPayload::Normal(Command::UpgradeToLevelThree) => FeatureLevel::Three,
+            EntryPayload::Normal(Command::Offsets(offsets))
+                if offsets.iter().any(|(_, it, _)| matches!(it, Consumer::Named { .. })) =>
+            {
+                FeatureLevel::Three
+            }
             EntryPayload::Normal(Command::Upgrade(_) | Command::Starts(_)) => FeatureLevel::Two,
             _ => FeatureLevel::One,
         }
@@ -236,7 +259,7 @@ impl fmt::Display for Command {
             Command::Catalog(_) => "catalog",
             Command::Offsets(_) => "offsets",
             Command::Trim(..) | Command::Starts(_) | Command::Delete(..) => "trim",
-            Command::Upgrade(_) => "upgrade",
+            Command::Upgrade(_) | Command::UpgradeToLevelThree => "upgrade",
             Command::Record(..) => "record",
         })
     }

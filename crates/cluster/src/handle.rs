@@ -4,6 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use corelog::PartitionId;
@@ -13,7 +14,7 @@ use corelog::format::admit;
 use corelog::streams::Catalog;
 use tokio::sync::oneshot;
 
-use crate::entry::{ApplyOutcome, Command, PartitionIncarnation, UnstampedBatch};
+use crate::entry::{ApplyOutcome, Command, FeatureLevel, PartitionIncarnation, UnstampedBatch};
 use crate::error::{COMMAND_BYTES_MAX, WriteError};
 use crate::shared_state::SharedNodeState;
 use crate::sync::lock;
@@ -67,6 +68,9 @@ impl Cluster {
         batch: &[u8],
     ) -> Result<u64, WriteError> {
         let admitted = admit(batch)?;
+        if lock(&self.0.incarnations_refusing_appends).contains(&incarnation) {
+            return Err(WriteError::NotAccepted);
+        }
         let node = self.0.running_node().ok_or(WriteError::NotAccepted)?;
         let append = pin!(async {
             let _admission = self
@@ -110,6 +114,18 @@ impl Cluster {
         })
     }
 
+    /// Whether the cluster has feature level 3. Below it, a [`ConsumerKey`] must have no name, and
+    /// a new group must not hold retention before its first commit.
+    pub fn has_level_three(&self) -> bool {
+        if self.0.has_level_three.load(Ordering::Relaxed) {
+            return true;
+        }
+        let level = self.0.running_node().map(|node| node.store.state().level);
+        let has_level_three = level >= Some(FeatureLevel::Three);
+        self.0.has_level_three.fetch_or(has_level_three, Ordering::Relaxed);
+        has_level_three
+    }
+
     /// Replicates the consumer offset that was just stored or deleted in this node's engine.
     ///
     /// # Errors
@@ -146,7 +162,10 @@ impl Cluster {
             Some(incarnation) => {
                 let mut changed = lock(&self.0.changed_consumer_offsets);
                 let waiters = changed
-                    .entry((PartitionIncarnation::new(partition, incarnation), consumer.into()))
+                    .entry((
+                        PartitionIncarnation::new(partition, incarnation),
+                        consumer.without_name(),
+                    ))
                     .or_default();
                 waiters.retain(|waiter| !waiter.is_closed());
                 waiters.extend(waiter);

@@ -147,11 +147,11 @@ async fn handle_raft_call(
             connection.writer.send(&Reply::Accepted, &[], IO_TIMEOUT).await?;
             return handle_queries(connection, node).await;
         }
-        RaftCall::Snapshot | RaftCall::SnapshotWithStarts => {
-            let level = if matches!(call, RaftCall::Snapshot) {
-                FeatureLevel::One
-            } else {
-                FeatureLevel::Two
+        RaftCall::Snapshot | RaftCall::SnapshotWithStarts | RaftCall::SnapshotWithLevel => {
+            let level = match call {
+                RaftCall::Snapshot => FeatureLevel::One,
+                RaftCall::SnapshotWithStarts => FeatureLevel::Two,
+                _ => FeatureLevel::Three,
             };
             connection.writer.send(&Reply::Accepted, &[], IO_TIMEOUT).await?;
             return snapshot::receive(connection, node, level).await;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use corelog::Client;
+use corelog::consumers::ConsumerKey;
 use corelog::replication::Proposal;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
@@ -14,7 +15,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::append_budget::AppendBudget;
 use crate::disk_space::DiskSpace;
-use crate::entry::{ApplyOutcome, Command, Consumer, LeaderId, PartitionIncarnation, Types};
+use crate::entry::{ApplyOutcome, Command, LeaderId, PartitionIncarnation, Types};
 use crate::events::EventLogger;
 use crate::group_commit::GroupCommit;
 use crate::store::Store;
@@ -26,9 +27,9 @@ use crate::{Options, Status, WriteError};
 pub(crate) type Raft = openraft::Raft<Types, Store>;
 
 /// The consumer offsets that have changed in the engine, each with the callers that wait for its
-/// replication.
+/// replication. A key has no name, and stands for all names with its id.
 pub(crate) type WaitersByChangedOffset =
-    HashMap<(PartitionIncarnation, Consumer), Vec<oneshot::Sender<()>>>;
+    HashMap<(PartitionIncarnation, ConsumerKey), Vec<oneshot::Sender<()>>>;
 
 /// An append of at most this many bytes may be delayed for group commit.
 const GROUP_COMMIT_APPEND_BYTES_MAX: usize = 16 << 10;
@@ -47,6 +48,11 @@ pub(crate) struct SharedNodeState {
     /// The incarnations of the partitions whose retention is due, and a signal that the set is not
     /// empty.
     pub(crate) incarnations_due_for_retention: (Mutex<HashSet<u64>>, Notify),
+    /// The incarnations of the partitions that a consumer holds above their limit on a nearly full
+    /// disk.
+    pub(crate) incarnations_refusing_appends: Mutex<HashSet<u64>>,
+    /// Whether the cluster is known to have feature level 3.
+    pub(crate) has_level_three: AtomicBool,
     pub(crate) disk_space: DiskSpace,
     /// Set by `force-init`: the next run turns this node into a new single-node cluster.
     pub(crate) is_force_init_requested: AtomicBool,
@@ -104,6 +110,8 @@ impl SharedNodeState {
             changed_consumer_offsets: Mutex::default(),
             replicate_offsets_now: Notify::new(),
             incarnations_due_for_retention: Default::default(),
+            incarnations_refusing_appends: Mutex::default(),
+            has_level_three: AtomicBool::new(false),
             is_force_init_requested: AtomicBool::new(false),
             abandon_writes_signal: watch::Sender::new(()),
             status: Mutex::new(Arc::new(status)),

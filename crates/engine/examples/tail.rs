@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::consumers::ConsumerKey;
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 
 pub(crate) type BoxedError = Box<dyn Error + Send + Sync>;
@@ -20,7 +20,7 @@ pub(crate) type BoxedError = Box<dyn Error + Send + Sync>;
 const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 const MESSAGES: u64 = 20;
 /// The consumer key under which the reader stores its offset.
-const READER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
+const READER: ConsumerKey = ConsumerKey::numbered(1);
 
 fn main() -> Result<(), BoxedError> {
     let temporary = tempfile::Builder::new().prefix(".tail-").tempdir_in(".")?;

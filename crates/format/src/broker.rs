@@ -11,7 +11,7 @@ pub use crate::names::{ROOT_PASSWORD_FILE, USERS_FILE};
 const USERS_MAGIC: &str = "corelog-users";
 const USERS_VERSION: u32 = 1;
 const CHECKPOINT_MAGIC: &[u8; 12] = b"CLGCHECKPOIN";
-const CHECKPOINT_VERSION: u32 = 2;
+const CHECKPOINT_VERSION: u32 = 3;
 
 /// Why a file's contents cannot be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -121,8 +121,8 @@ mod tests {
         };
         for decode in [users, checkpoint] {
             assert_eq!(decode(1, "{}"), Ok(()));
-            assert!(matches!(decode(3, "{}"), Err(EnvelopeError::Newer { found: 3, .. })));
-            assert_eq!(decode(3, "{ }"), Err(EnvelopeError::Corrupt("wrong checksum")));
+            assert!(matches!(decode(4, "{}"), Err(EnvelopeError::Newer { found: 4, .. })));
+            assert_eq!(decode(4, "{ }"), Err(EnvelopeError::Corrupt("wrong checksum")));
             assert_eq!(decode(0, "{}"), Err(EnvelopeError::Corrupt("wrong version")));
         }
     }

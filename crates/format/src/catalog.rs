@@ -145,9 +145,13 @@ impl GroupKey {
     }
 }
 
-/// The version of the records that this build writes, and the only one it reads. A record has this
-/// version, little-endian fields at fixed positions, and then its variable-length parts.
+/// The version of a record. A record has its version, little-endian fields at fixed positions, and
+/// then its variable-length parts.
 pub const RECORD_VERSION: u16 = 2;
+
+/// The version of the record of a group that holds retention before its first commit. The name is
+/// followed by the partitions in which it does, each a `u32`, or by nothing if it does so in all.
+pub const HOLDING_GROUP_RECORD_VERSION: u16 = 3;
 
 /// The byte position and length of a field in a record.
 #[derive(Debug, Clone, Copy)]

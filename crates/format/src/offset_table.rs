@@ -7,6 +7,10 @@ use crate::{ConsumerKind, FormatError, FormatErrorKind, checksum};
 
 const RECORD_NAME_IN_ERRORS: &str = "offset table";
 const MAGIC: [u8; 8] = *b"CLOGOFFS";
+/// The version of a table in which some entry has a name hash.
+const NAMED_CONSUMERS_VERSION: u32 = 2;
+/// The lowest name hash. The values below it are the codes of [`ConsumerKind`].
+const NAME_HASH_MIN: u32 = 3;
 
 /// The maximum number of entries in a table, which fills a slot of 16 MiB.
 pub const OFFSET_ENTRIES_MAX: usize = ((16 << 20) - at::LEN) / entry::LEN;
@@ -19,7 +23,7 @@ pub struct OffsetTable {
     pub sequence: u64,
     /// The incarnation of the partition.
     pub incarnation: u64,
-    /// The entries, sorted by kind (consumers first) and id, without duplicates.
+    /// The entries, sorted by kind (consumers first), id and name hash, without duplicates.
     pub entries: Vec<OffsetEntry>,
 }
 
@@ -30,13 +34,43 @@ pub struct OffsetEntry {
     pub kind: ConsumerKind,
     /// The id of the consumer or group.
     pub id: u32,
+    /// The [`OffsetEntry::hash_name`] of a consumer's name, or 0 if only its id is known.
+    pub name_hash: u32,
     /// The stored offset.
     pub offset: u64,
 }
 
 impl OffsetEntry {
-    fn sort_key(&self) -> (u8, u32) {
-        (self.kind.code(), self.id)
+    /// Returns a second hash of a consumer's name, which distinguishes names with the same id.
+    pub fn hash_name(name: &str) -> u32 {
+        (checksum::xxh3(name.as_bytes()) as u32).max(NAME_HASH_MIN)
+    }
+
+    /// Identifies the entry, and determines its position in a table.
+    pub fn sort_key(&self) -> (ConsumerKind, u32, u32) {
+        (self.kind, self.id, self.name_hash)
+    }
+
+    /// The value of the stored `kind` field: the name hash, or the kind's code if there is none.
+    pub(crate) fn stored_kind(&self) -> u32 {
+        self.name_hash.max(self.kind.code().into())
+    }
+
+    /// Builds an entry from its stored fields. Returns `None` if the record's version does not
+    /// allow `stored_kind`.
+    pub(crate) fn from_stored(
+        stored_kind: u32,
+        id: u32,
+        offset: u64,
+        allows_names: bool,
+    ) -> Option<OffsetEntry> {
+        let (kind, name_hash) = match stored_kind {
+            1 => (ConsumerKind::Consumer, 0),
+            2 => (ConsumerKind::ConsumerGroup, 0),
+            NAME_HASH_MIN.. if allows_names => (ConsumerKind::Consumer, stored_kind),
+            _ => return None,
+        };
+        Some(OffsetEntry { kind, id, name_hash, offset })
     }
 }
 
@@ -59,7 +93,9 @@ impl OffsetTable {
         let (fixed, entries) = slot.split_first_chunk_mut::<{ at::LEN }>().expect("4,096 or more");
         fixed.fill(0);
         fixed[head::MAGIC.at..head::MAGIC.end()].copy_from_slice(&MAGIC);
-        head::VERSION.put_u32(fixed, DEFAULT_VERSION);
+        let has_names = self.entries.iter().any(|entry| entry.name_hash != 0);
+        let version = if has_names { NAMED_CONSUMERS_VERSION } else { DEFAULT_VERSION };
+        head::VERSION.put_u32(fixed, version);
         head::SEQUENCE.put_u64(fixed, self.sequence);
         at::INCARNATION.put_u64(fixed, self.incarnation);
         at::ENTRIES.put_u32(fixed, self.entries.len() as u32);
@@ -67,7 +103,7 @@ impl OffsetTable {
         entries.fill(0);
         let (records, _) = entries.as_chunks_mut::<{ entry::LEN }>();
         for (record, stored) in records.iter_mut().zip(&self.entries) {
-            entry::KIND.put_u32(record, u32::from(stored.kind.code()));
+            entry::KIND.put_u32(record, stored.stored_kind());
             entry::ID.put_u32(record, stored.id);
             entry::OFFSET.put_u64(record, stored.offset);
         }
@@ -117,7 +153,7 @@ fn read_slot(slot: &[u8]) -> Result<SlotContents<OffsetTable>, SlotError> {
         Err(why) => return Ok(SlotContents::Damaged(why)),
     };
     let found = head::VERSION.get_u32(fixed);
-    if found != DEFAULT_VERSION {
+    if !(DEFAULT_VERSION..=NAMED_CONSUMERS_VERSION).contains(&found) {
         return Err(SlotError::UnknownVersion { record: RECORD_NAME_IN_ERRORS, found });
     }
     Ok(match decode_table(slot, fixed) {
@@ -173,21 +209,14 @@ fn decode_table(slot: &[u8], fixed: &[u8; at::LEN]) -> Result<OffsetTable, Forma
         return Err(field_error(at::ENTRIES.at, at::ENTRIES.name, kind));
     };
     let position = |number: usize| at::LEN + number * entry::LEN;
+    let allows_names = head::VERSION.get_u32(fixed) >= NAMED_CONSUMERS_VERSION;
     let mut entries: Vec<OffsetEntry> = Vec::with_capacity(count);
     for (number, record) in used.iter().enumerate() {
         let code = entry::KIND.get_u32(record);
-        let kind = match code {
-            1 => ConsumerKind::Consumer,
-            2 => ConsumerKind::ConsumerGroup,
-            found => {
-                let kind = FormatErrorKind::UnknownCode { found: u64::from(found) };
-                return Err(field_error(position(number), entry::KIND.name, kind));
-            }
-        };
-        let stored = OffsetEntry {
-            kind,
-            id: entry::ID.get_u32(record),
-            offset: entry::OFFSET.get_u64(record),
+        let (id, offset) = (entry::ID.get_u32(record), entry::OFFSET.get_u64(record));
+        let Some(stored) = OffsetEntry::from_stored(code, id, offset, allows_names) else {
+            let kind = FormatErrorKind::UnknownCode { found: u64::from(code) };
+            return Err(field_error(position(number), entry::KIND.name, kind));
         };
         if entries.last().is_some_and(|last| last.sort_key() >= stored.sort_key()) {
             let kind = FormatErrorKind::DuplicateKey;
@@ -210,10 +239,12 @@ mod tests {
         let consumer = |id: u32| OffsetEntry {
             kind: ConsumerKind::Consumer,
             id: id * 3,
+            name_hash: 0,
             offset: u64::from(id) << 33,
         };
         let mut entries: Vec<_> = (0..count).map(consumer).collect();
-        let group = OffsetEntry { kind: ConsumerKind::ConsumerGroup, id: 0, offset: 7 };
+        let group =
+            OffsetEntry { kind: ConsumerKind::ConsumerGroup, id: 0, name_hash: 0, offset: 7 };
         entries.push(group);
         OffsetTable { sequence, incarnation: 9, entries }
     }
@@ -244,6 +275,19 @@ mod tests {
         assert_eq!(OffsetTable::pick(&one).unwrap(), Some((new.clone(), Slot::A, 8192)));
         assert_eq!(OffsetTable::pick(&[0; 8192]).unwrap(), None);
         assert_eq!(OffsetTable::pick(&[]).unwrap(), None);
+    }
+
+    #[test]
+    fn a_table_needs_version_2_only_for_name_hashes() {
+        let mut table = sample_table(1, 2);
+        assert_eq!(encode_slot(&table, 4096)[head::VERSION.at], 1);
+        for (entry, name) in table.entries.iter_mut().zip(["device-41588", "device-193075"]) {
+            (entry.id, entry.name_hash) = (7, OffsetEntry::hash_name(name));
+        }
+        table.entries.sort_by_key(OffsetEntry::sort_key);
+        let file = [encode_slot(&table, 4096), vec![0; 4096]].concat();
+        assert_eq!(file[head::VERSION.at], 2);
+        assert_eq!(OffsetTable::pick(&file).unwrap(), Some((table, Slot::A, 4096)));
     }
 
     #[test]
@@ -293,11 +337,11 @@ mod tests {
             assert!(matches!(error, SlotError::BothDamaged { .. }), "byte {position}: {error}");
         }
         let mut newer = encode_slot(&sample_table(1, 5), 4096);
-        newer[head::VERSION.at] = 2;
+        newer[head::VERSION.at] = 3;
         let sum = checksum::xxh3(&newer[head::CHECKSUM.end()..]);
         newer[8..16].copy_from_slice(&sum.to_le_bytes());
         let error = OffsetTable::pick(&[newer, vec![0; 4096]].concat()).unwrap_err();
-        assert!(matches!(error, SlotError::UnknownVersion { found: 2, .. }), "{error}");
+        assert!(matches!(error, SlotError::UnknownVersion { found: 3, .. }), "{error}");
         for len in [1, 4095, 4096, 8191, 12288] {
             assert!(OffsetTable::pick(&vec![1; len]).is_err(), "{len} bytes");
         }

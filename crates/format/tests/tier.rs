@@ -18,7 +18,7 @@ fn sample_manifest() -> RemoteManifest {
         bytes: 700,
         ..Default::default()
     };
-    let offset = |kind| OffsetEntry { kind, id: 4, offset: 6 };
+    let offset = |kind| OffsetEntry { kind, id: 4, name_hash: 0, offset: 6 };
     RemoteManifest {
         incarnation: 3,
         start: 5,
@@ -61,8 +61,8 @@ fn records_round_trip_and_reject_changed_or_missing_bytes() {
     for (bytes, is_same) in records {
         assert_eq!(is_same(&bytes), Ok(true));
         assert_eq!(
-            is_same(&patch_with_valid_checksum(bytes.clone(), 16, 3)),
-            Err(ObjectError::Newer(3))
+            is_same(&patch_with_valid_checksum(bytes.clone(), 16, 4)),
+            Err(ObjectError::Newer(4))
         );
         for at in 0..bytes.len() {
             let mut flipped = bytes.clone();
@@ -231,4 +231,17 @@ fn a_local_manifest_needs_version_3_only_while_it_hides_messages() {
         assert_eq!((slot[16], decoded.tiered, decoded.start()), (version, tiered, start));
         assert_eq!(TieredManifest::pick(&slot, &[]).unwrap().unwrap().0, tiered);
     }
+}
+
+#[test]
+fn a_bucket_manifest_needs_version_3_only_for_name_hashes() {
+    let entry =
+        |name_hash| OffsetEntry { kind: ConsumerKind::Consumer, id: 4, name_hash, offset: 6 };
+    let manifest =
+        RemoteManifest { incarnation: 7, offsets: vec![entry(3), entry(9)], ..Default::default() };
+    let bytes = manifest.encode();
+    let fields = [3, 7, 0, 0, 0, 0, 0, 0, 2, 3, 4, 6, 9, 4, 6, 0].map(u64::to_le_bytes);
+    assert_eq!(bytes[16..], *fields.as_flattened());
+    assert_eq!(RemoteManifest::decode(&bytes, 7).unwrap(), manifest);
+    assert_eq!(RemoteManifest { offsets: vec![entry(0)], ..manifest }.encode()[16], 1);
 }

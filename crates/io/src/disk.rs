@@ -125,6 +125,11 @@ pub trait Disk: Clone + 'static {
         async move { vec![Lookup::Unknown; paths.len()] }
     }
 
+    /// The available fraction of the file system that holds `dir`, from 0 to 1, if it is known.
+    fn free_fraction(&self, _dir: &Path) -> impl Future<Output = Option<f64>> {
+        async { None }
+    }
+
     /// Creates one directory. Succeeds if it already exists.
     fn create_dir(&self, dir: &Path) -> impl Future<Output = Result<(), IoError>>;
 

@@ -76,6 +76,8 @@ pub(crate) enum PollOutcome {
     Io(IoCause),
     Closed,
     Busy,
+    /// The poll could not commit, because the partition has its maximum number of consumers.
+    TooManyConsumers,
     Unopened(IoCause),
     Bug(#[expect(dead_code, reason = "for the message")] String),
 }
@@ -321,6 +323,9 @@ fn classify_poll(result: Result<PollResponse, PollError>) -> PollOutcome {
         }
         Err(PollError::Offsets(error)) => PollOutcome::Io(error.as_ref().into()),
         Err(PollError::Closed) => PollOutcome::Closed,
+        Err(PollError::Commit(corelog_storage::OffsetError::TooMany { .. })) => {
+            PollOutcome::TooManyConsumers
+        }
         Err(other) => PollOutcome::Bug(other.to_string()),
     }
 }

@@ -13,6 +13,10 @@ pub trait Coordinator: Send + Sync + 'static {
     /// partition's start offset.
     fn retention_due(&self, incarnation: u64);
 
+    /// Reports whether to refuse new batches for the partition with this incarnation, because a
+    /// consumer holds it above its limit and the disk is nearly full.
+    fn set_appends_refused(&self, _incarnation: u64, _is_refused: bool) {}
+
     /// Returns the source that reads the other copies of the partition with this incarnation.
     fn repair_source(&self, incarnation: u64) -> Arc<dyn RepairSource>;
 

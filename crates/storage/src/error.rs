@@ -12,6 +12,8 @@ use derive_more::Display;
 
 use crate::condition::{Condition, Remedy};
 use crate::config::ConfigError;
+use crate::offset_error::OffsetError;
+use crate::policy::HoldingConsumer;
 
 /// The I/O error that poisoned a partition. Later operations report the same fault.
 #[derive(Debug, Display)]
@@ -52,6 +54,13 @@ pub enum AppendError {
     /// space is free.
     #[display("no space for the batch, nothing stored; free space and retry: {_0}")]
     StorageFull(Arc<IoError>),
+    /// A consumer holds the partition above its size or age limit, and the disk is nearly full.
+    /// Nothing was stored and no offset was used.
+    #[display(
+        "the disk is nearly full, and {_0} holds this topic above its limit, nothing stored; let \
+         that consumer catch up or delete it, or free space, and retry"
+    )]
+    HeldAboveLimit(Arc<HoldingConsumer>),
     /// The next segment's file could not be created, for example for lack of descriptors or
     /// permissions. Nothing of the batch was stored and no offset was used; append again to retry.
     #[display("cannot create the next segment, nothing stored; {}", retry_message(_0))]
@@ -154,7 +163,10 @@ impl std::error::Error for AppendError {
 #[non_exhaustive]
 pub enum PollError {
     /// Stored bytes are damaged. The messages before the damage can still be polled.
-    #[display("{segment:020}.log is damaged at byte {position}: {why}; {}", match resume_offset {
+    #[display("{segment:020}.log is damaged at byte {position}: {}; {}", match self.is_hole() {
+        true => "messages are missing here, because they were lost or a repair removed them".into(),
+        false => why.to_string(),
+    }, match resume_offset {
         Some(offset) => format!("poll from offset {offset} to skip the damage"),
         None => "nothing readable follows; restore the file, or poll what is appended next".into(),
     })]
@@ -192,6 +204,9 @@ pub enum PollError {
     /// The stored consumer offsets were unreadable when the partition was opened.
     #[display("cannot read the consumer's offset; {} and poll again: {_0}", _0.remedy())]
     Offsets(Arc<IoError>),
+    /// The poll could not commit its offset, so it returned no messages.
+    #[display("cannot commit the poll's offset: {_0}")]
+    Commit(OffsetError),
     /// The messages are being fetched from the object store, and the poll may not wait for them.
     #[display("the messages are being fetched from the object store; poll again")]
     Fetching,
@@ -227,9 +242,10 @@ pub(crate) const SEGMENT_ENDED_EARLY: FormatErrorKind =
 impl std::error::Error for PollError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
-            PollError::Corrupt { why, .. } => Some(why),
+            PollError::Corrupt { why, .. } => (!self.is_hole()).then_some(why as _),
             PollError::Unreadable { error, .. } | PollError::Io(error) => Some(error),
             PollError::Offsets(error) => Some(error.as_ref()),
+            PollError::Commit(error) => Some(error),
             PollError::Fetching | PollError::Closed | PollError::BatchTooLong(_) => None,
         }
     }

@@ -6,7 +6,7 @@ use corelog_io::IoError;
 
 use crate::consumer_key::ConsumerKey;
 use crate::error::Fault;
-use crate::policy::RetentionHold;
+use crate::policy::{HoldingConsumer, RetentionHold};
 use crate::repair_source::RepairError;
 use crate::tier_error::TierError;
 
@@ -52,6 +52,9 @@ pub enum Notice<'a> {
     },
     /// A consumer keeps retention from deleting segments. Repeated every ten minutes.
     RetentionBlocked(RetentionHold),
+    /// Appends are refused from now on, because this consumer holds the partition above its limit
+    /// and the disk is nearly full.
+    AppendsRefused(&'a HoldingConsumer),
     /// Retention deleted messages that a consumer had not read.
     ConsumerOvertaken {
         /// The consumer that is furthest behind.

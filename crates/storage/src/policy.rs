@@ -1,5 +1,8 @@
 //! Settings of a partition that can change while it is open.
 
+use std::fmt;
+use std::sync::Arc;
+
 use crate::consumer_key::ConsumerKey;
 
 /// What a poll does at offsets that cannot be served. Every skipped range is reported.
@@ -7,9 +10,9 @@ use crate::consumer_key::ConsumerKey;
 #[non_exhaustive]
 pub enum OnGap {
     /// Fail with the offset at which reading can resume.
-    #[default]
     Fail,
     /// Continue after offsets whose loss was accepted; fail at any other damage.
+    #[default]
     SkipRepaired,
     /// Continue after any corrupt, unreadable or missing batch.
     Skip,
@@ -45,8 +48,26 @@ pub struct Policy {
 pub struct RetentionHold {
     /// The consumer or group.
     pub consumer: ConsumerKey,
-    /// Its stored offset.
-    pub offset: u64,
+    /// The last offset that it has committed for good, if any.
+    pub offset: Option<u64>,
     /// Bytes of the segments that would be deleted otherwise.
     pub bytes: u64,
+}
+
+/// The consumer whose hold on retention makes a partition refuse appends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HoldingConsumer {
+    /// The consumer or group.
+    pub consumer: ConsumerKey,
+    /// Its name, if that is known.
+    pub name: Option<Arc<str>>,
+}
+
+impl fmt::Display for HoldingConsumer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.name {
+            Some(name) => write!(f, "{name:?} ({})", self.consumer),
+            None => self.consumer.fmt(f),
+        }
+    }
 }

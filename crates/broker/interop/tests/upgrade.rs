@@ -288,20 +288,14 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     mixed.restart(leader, NEW_BROKER_VAR, Duration::ZERO);
 
     let status = mixed.raise_feature_level(leader).unwrap();
-    assert!(status.contains("Level 2"), "{status}");
+    assert!(status.contains("Level 3"), "{status}");
     let leader = mixed.audit_data_and_find_leader();
     mixed.cluster.nodes[leader].kill();
     select_release(&mixed.program_symlink, OLD_BROKER_VAR);
     mixed.cluster.nodes[leader].spawn(&BROKER_ARGS);
-    if is_level_one {
-        let node = &mut mixed.cluster.nodes[leader];
-        until("a refusal", || node.output(), |log| log.contains("use a newer release"));
-        assert!(node.role_if_ready().is_none() && !node.output().contains("damaged"));
-    } else {
-        mixed.release_by_node[leader] = OLD_BROKER_VAR;
-        mixed.audit_data_and_find_leader();
-        mixed.release_by_node[leader] = NEW_BROKER_VAR;
-    }
+    let node = &mut mixed.cluster.nodes[leader];
+    until("a refusal", || node.output(), |log| log.contains("use a newer release"));
+    assert!(node.role_if_ready().is_none() && !node.output().contains("damaged"));
     mixed.cluster.nodes[leader].kill();
     select_release(&mixed.program_symlink, NEW_BROKER_VAR);
     mixed.cluster.nodes[leader].spawn(&BROKER_ARGS);

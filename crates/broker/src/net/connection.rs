@@ -32,6 +32,9 @@ const REQUESTS_PER_YIELD: u32 = 16;
 /// The longest pause between two attempts of a poll that waits for the object store.
 const TIER_POLL_RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
 
+/// How long to wait for a client that has closed its connection to acknowledge the last reply.
+const LAST_REPLY_ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How long a client of the unsupported legacy protocol gets to send its login and read the error
 /// response.
 const LEGACY_CLIENT_REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -93,17 +96,67 @@ pub(crate) fn admit_connection(
     Ok(Session::new(registration, peer, local, server.groups.clone()))
 }
 
-/// Serves a connection until its client closes it, it migrates, or the broker stops. Dropping the
-/// future closes the connection at once.
+/// Serves a connection until its client closes it, it migrates, or the broker closes it.
 ///
 /// # Errors
-/// A socket error, or a frame with an invalid length.
-pub(crate) async fn run_request_loop(
+/// A socket error, a frame with an invalid length, or the broker's reason for closing.
+pub(crate) async fn serve_connection(
     server: &Rc<ShardServer>,
     activity: &ConnectionActivity,
     mut socket: Socket,
     mut session: Session,
 ) -> Result<ConnectionExit, ConnectionError> {
+    let closed_by_broker =
+        async { Err(ConnectionError::ClosedByBroker(activity.close_requested().await)) };
+    let served = run_request_loop(server, activity, &mut socket, &mut session);
+    let exit = match or(closed_by_broker, served).await {
+        Ok(Some(target)) => {
+            target.send(MigratingConnection { socket: socket.detach()?, session });
+            return Ok(ConnectionExit::Migrated);
+        }
+        Ok(None) => Ok(ConnectionExit::Closed),
+        Err(error) => Err(error),
+    };
+    let Some(commit) = session.unconfirmed_commit.take() else { return exit };
+    let is_delivered = match &exit {
+        Ok(_) => boxed(has_client_received_everything(server, &socket)).await,
+        Err(error) => error.is_shutdown() && commit.is_reply_sent,
+    };
+    if is_delivered {
+        commit.confirm();
+    } else {
+        let undone = boxed(commit.undo(server));
+        drop((session, socket));
+        undone.await;
+    }
+    exit
+}
+
+/// Whether a client that has closed its side of the connection has received all replies. The end of
+/// its stream does not prove that, because it may have closed before the last reply arrived.
+async fn has_client_received_everything(server: &ShardServer, socket: &Socket) -> bool {
+    let began = Instant::now();
+    if socket.shut_down_writes().is_err() {
+        return false;
+    }
+    // The connection ends when the client acknowledges the end of our stream, or resets it.
+    while socket.peer_addr().is_ok() {
+        if began.elapsed() > LAST_REPLY_ACKNOWLEDGEMENT_TIMEOUT {
+            return false;
+        }
+        server.shard.sleep((began.elapsed() / 4).max(Duration::from_millis(1))).await;
+    }
+    !socket.has_failed()
+}
+
+/// Serves requests. Returns the queue of the shard that the connection must migrate to, or `None`
+/// if the client has closed it.
+async fn run_request_loop<'a>(
+    server: &'a Rc<ShardServer>,
+    activity: &ConnectionActivity,
+    socket: &mut Socket,
+    session: &mut Session,
+) -> Result<Option<&'a MigrationQueue>, ConnectionError> {
     let limits = &server.shared.client_limits;
     let counters = server.counters();
     if let Some(certificate) = server.shared.tls.as_ref().filter(|_| !socket.is_encrypted()) {
@@ -113,7 +166,7 @@ pub(crate) async fn run_request_loop(
         )
         .await;
         if !accepted.map_err(ConnectionError::Handshake)? {
-            return Ok(ConnectionExit::Closed);
+            return Ok(None);
         }
     }
     let mut refused = NotLeaderRefusalTimer::default();
@@ -131,11 +184,14 @@ pub(crate) async fn run_request_loop(
         activity.become_idle();
         let header = match socket.receive_header(session.login.is_none()).await {
             Ok(Some(header)) => header,
-            Ok(None) => return Ok(ConnectionExit::Closed),
+            Ok(None) => return Ok(None),
             Err(error) => {
-                return Err(boxed(refuse_if_legacy_protocol(server, &mut socket, error)).await);
+                return Err(boxed(refuse_if_legacy_protocol(server, socket, error)).await);
             }
         };
+        if let Some(commit) = session.unconfirmed_commit.take() {
+            commit.confirm();
+        }
         let header: &[u8; HEADER_LEN] = header[..].try_into().expect("a whole header was received");
         let len = frame_len(header, limits.frame_bytes).map_err(ConnectionError::Frame)?;
         let mut request = Request::decode(header);
@@ -184,16 +240,18 @@ pub(crate) async fn run_request_loop(
             Ok(request) => {
                 counters.record_request(request.operation, request.query_code);
                 let (response, _reply_permit) =
-                    handle_within_reply_budget(server, &mut session, &request, body).await;
+                    handle_within_reply_budget(server, session, &request, body).await;
                 refused.check_connection_may_stay_open(&server.shared, &request, &response)?;
                 activity.set_unauthenticated(session.user().is_none());
                 drop((permit, reserved));
                 activity.start_replying();
                 let bytes = len + response.batch_bytes();
-                socket.send(encode_response(server, &request, &session, response)).await?;
-                if let Some(target) = migration_target(server, &mut session, bytes) {
-                    target.send(MigratingConnection { socket: socket.detach()?, session });
-                    return Ok(ConnectionExit::Migrated);
+                socket.send(encode_response(server, &request, session, response)).await?;
+                if let Some(commit) = &mut session.unconfirmed_commit {
+                    commit.is_reply_sent = true;
+                }
+                if let Some(target) = migration_target(server, session, bytes) {
+                    return Ok(Some(target));
                 }
             }
             // Send no response, because an invalid header may not even identify the client.

@@ -193,14 +193,8 @@ fn spawn_connection(
 ) {
     let (task_server, peer) = (Rc::clone(server), session.peer);
     server.shard.spawn(async move {
-        let closed_by_broker = async {
-            Err(ConnectionError::ClosedByBroker(tracked.activity().close_requested().await))
-        };
-        let exit = or(
-            closed_by_broker,
-            connection::run_request_loop(&task_server, tracked.activity(), socket, session),
-        )
-        .await;
+        let exit =
+            connection::serve_connection(&task_server, tracked.activity(), socket, session).await;
         record_exit(&task_server, peer, exit);
     });
 }

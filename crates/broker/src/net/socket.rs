@@ -145,6 +145,15 @@ impl Socket {
         self.tcp.local_addr()
     }
 
+    pub(crate) fn shut_down_writes(&self) -> io::Result<()> {
+        self.tcp.shut_down_writes()
+    }
+
+    /// Whether the connection was reset or has timed out since the last call on it.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.tcp.has_failed()
+    }
+
     /// Refuses the login of a client of the legacy protocol, which may send a ping first. If such a
     /// client were only disconnected, it would reconnect for ever and report nothing.
     ///

@@ -61,6 +61,10 @@ impl TcpConnection {
         Ok(SocketAddr::try_from(peer)?)
     }
 
+    pub(super) fn has_failed(&self) -> bool {
+        sockopt::socket_error(&self.socket) != Ok(Ok(()))
+    }
+
     pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(SocketAddr::try_from(getsockname(&self.socket)?)?)
     }

@@ -7,12 +7,14 @@ use crate::session::Session;
 use crate::wire::command::{CreateGroup, GroupPath, TopicPath};
 use crate::wire::response::{self, Response};
 use crate::wire::status::{self, Failure, Status};
-use corelog::consumers::{ClientId, GroupId, Member};
+use corelog::consumers::{ClientId, GroupId, InitialHold, Member};
 use corelog::streams::{Catalog, GroupInfo};
 
 pub(super) async fn create(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let CreateGroup { topic: path, name } = CreateGroup::decode(body)?;
-    let created = catalog.create_group(path.stream, path.topic, name).await;
+    let hold =
+        if server.has_format_eight() { InitialHold::Everywhere } else { InitialHold::Nowhere };
+    let created = catalog.create_group_with_hold(path.stream, path.topic, name, hold).await;
     let (stream, topic, group) = created.map_err(|error| server.change_error_to_failure(&error))?;
     let gone = Failure::InReplyBody(Status::GROUP_NOT_FOUND);
     let info = server.catalog.group(stream, topic, group).ok_or(gone)?;

@@ -1,12 +1,14 @@
 //! Appends, polls and flushes.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog::error::{GroupPollError, PollError};
+use corelog::error::{AppendError, GroupPollError, PollError, storage};
 
 use super::access::AccessPermit;
+use super::auto_commit::UnconfirmedCommit;
 use super::cluster::{self, ConsumerOffsetReplicationGuard};
 use super::{HandlerResult, ShardServer, offsets};
 use crate::boxed::boxed;
@@ -80,7 +82,16 @@ pub(super) async fn send(
             record_traffic(server, partition, key, traffic);
             Ok(Response::success(encode_send_confirmation(partition, appended.base_offset)))
         }
-        Err(error) => {
+        Err(mut error) => {
+            // The engine knows the names of groups, but not those of consumers.
+            if let AppendError::Storage(storage::AppendError::HeldAboveLimit(holder)) = &mut error {
+                let name = server.shared.consumer_names.lookup(
+                    &server.catalog,
+                    partition,
+                    holder.consumer,
+                );
+                Arc::make_mut(holder).name = name.map(Arc::from);
+            }
             server.shared.events.log_append_refused(partition, &error);
             server.shared.health.record_append_failure(partition, &error);
             Err(Failure::InReplyHeader(status::from_append_error(&error)))
@@ -145,7 +156,7 @@ pub(super) async fn poll(
     match command.consumer.kind {
         ConsumerKind::Consumer => {
             let (consumer, shard) =
-                (server.consumer_key(session, command.consumer.id), server.shard.pinned());
+                (server.remember_consumer(session, command.consumer.id), server.shard.pinned());
             let partition = server.find_partition(command.topic, command.partition.unwrap_or(0));
             let partition = partition.map_err(Failure::InReplyHeader)?;
             permit.check_covers_topic(server, partition.stream, partition.topic)?;
@@ -154,9 +165,10 @@ pub(super) async fn poll(
             };
             session.partition_affinity.record_request(partition);
             let poll = |limit| shard.with_batch_limit(limit).poll(partition, query);
-            let polled =
-                poll_within_memory_budget(server, session, &command, partition, consumer, poll)
-                    .await;
+            let polled = poll_within_memory_budget(
+                server, session, &command, partition, consumer, None, poll,
+            )
+            .await;
             polled.or_else(|error| poll_failure(server, partition, &error))
         }
         ConsumerKind::ConsumerGroup => {
@@ -239,7 +251,17 @@ async fn poll_partition(
     };
     let poll =
         |limit| shard.with_batch_limit(limit).poll_as(&server.groups, member, partition, query);
-    match poll_within_memory_budget(server, session, command, id, group.consumer(), poll).await {
+    match poll_within_memory_budget(
+        server,
+        session,
+        command,
+        id,
+        group.consumer(),
+        Some(member),
+        poll,
+    )
+    .await
+    {
         Ok(response) => Ok(response),
         Err(GroupPollError::Poll(error)) => poll_failure(server, id, &error),
         Err(_) => Ok(poll_response(UNASSIGNED_PARTITION, 0, None)),
@@ -274,6 +296,7 @@ async fn poll_within_memory_budget<E: PollErrorExt, F: Future<Output = Result<Re
     command: &PollMessages<'_>,
     partition: PartitionId,
     consumer: ConsumerKey,
+    member: Option<Member>,
     poll: impl Fn(usize) -> F,
 ) -> Result<Response, E> {
     let SharedState { oversized_batch_budget: oversized, client_limits, .. } = &*server.shared;
@@ -297,7 +320,10 @@ async fn poll_within_memory_budget<E: PollErrorExt, F: Future<Output = Result<Re
             oversized.reserve_for_poll(claim, bytes);
             continue;
         }
-        let records = polled?;
+        let mut records = polled?;
+        session.unconfirmed_commit = records.take_provisional_commit().map(|commit| {
+            UnconfirmedCommit { commit, partition, consumer, member, is_reply_sent: false }
+        });
         if !records.is_empty() {
             record_traffic(
                 server,
@@ -345,7 +371,7 @@ fn build_poll(
         PollingKind::Next => Poll::next(consumer),
     };
     let poll = poll.max_messages(count).max_bytes(server.poll_bytes_max);
-    let poll = if auto_commit { poll.auto_commit(consumer) } else { poll };
+    let poll = if auto_commit { poll.commit_provisionally(consumer) } else { poll };
     (count > 0).then_some(poll)
 }
 

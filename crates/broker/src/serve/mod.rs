@@ -12,9 +12,11 @@
 //! | `partitions` | partitions and segments |
 //! | `groups` | consumer groups and their members |
 //! | `messages` | appends, polls, flushes |
+//! | `auto_commit` | undoing the commit of a poll whose reply is lost |
 //! | `offsets` | stored consumer offsets |
 
 mod access;
+pub(crate) mod auto_commit;
 mod catalog;
 mod cluster;
 pub(crate) mod forced_reconnect;
@@ -379,10 +381,20 @@ async fn handle_metadata_change(
 }
 
 impl ShardServer {
-    /// Returns the key of a consumer. The key holds only a hash of the consumer's name, so this
-    /// also remembers the name for use in logged warnings.
-    fn consumer_key(&self, session: &mut Session, id: Identifier<'_>) -> ConsumerKey {
+    /// Whether the stored formats may keep names apart, and let a new group hold retention.
+    fn has_format_eight(&self) -> bool {
+        self.shared.cluster.as_ref().is_none_or(|cluster| cluster.has_level_three())
+    }
+
+    fn consumer_key(&self, id: Identifier<'_>) -> ConsumerKey {
         let key = ConsumerKey::consumer(id);
+        if self.has_format_eight() { key } else { key.without_name() }
+    }
+
+    /// Returns the key of a consumer. The key holds only hashes of the consumer's name, so this
+    /// also remembers the name for use in logged warnings.
+    fn remember_consumer(&self, session: &mut Session, id: Identifier<'_>) -> ConsumerKey {
+        let key = self.consumer_key(id);
         if let Identifier::String(name) = id
             && session.last_named_consumer.replace(key) != Some(key)
         {

@@ -70,7 +70,7 @@ async fn store_or_delete_offset(
     };
     let done = match group {
         None => {
-            server.consumer_key(session, path.consumer.id);
+            server.remember_consumer(session, path.consumer.id);
             write_without_membership().await.map_err(|error| status::from_offset_error(&error))
         }
         Some(group) => {
@@ -179,7 +179,7 @@ fn resolve_target(
         ConsumerKind::Consumer => Some(ConsumerOffsetTarget {
             partition,
             group: None,
-            consumer: ConsumerKey::consumer(path.consumer.id),
+            consumer: server.consumer_key(path.consumer.id),
         }),
         ConsumerKind::ConsumerGroup => {
             let group =

@@ -169,6 +169,7 @@ pub(crate) fn from_append_error(error: &AppendError) -> Status {
         // A lack of space or descriptors is temporary, so the client should retry.
         AppendError::Storage(
             storage::AppendError::StorageFull(_)
+            | storage::AppendError::HeldAboveLimit(_)
             | storage::AppendError::NoSegment(_)
             | storage::AppendError::NoFile(_)
             | storage::AppendError::Offsets(_),

@@ -4,6 +4,7 @@ mod acknowledgements;
 mod backup;
 mod cluster;
 mod configuration;
+mod consumers;
 #[cfg(target_arch = "x86_64")]
 mod copies;
 mod data_location;

@@ -6,6 +6,7 @@ mod cluster;
 mod connections;
 mod direct_io;
 mod full_disk;
+mod held_topic;
 mod matrix;
 mod read_only;
 #[path = "../support/mod.rs"]

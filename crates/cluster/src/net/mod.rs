@@ -79,6 +79,8 @@ pub(crate) enum RaftCall {
     /// A snapshot that includes the partitions' start offsets.
     SnapshotWithStarts,
     Queries,
+    /// A snapshot that also states whether it has feature level 3.
+    SnapshotWithLevel,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -217,10 +217,10 @@ impl NetSnapshot<Types> for PeerClient {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let send = async {
             let level = self.store.state().level;
-            let call = if level == FeatureLevel::One {
-                RaftCall::Snapshot
-            } else {
-                RaftCall::SnapshotWithStarts
+            let call = match level {
+                FeatureLevel::One => RaftCall::Snapshot,
+                FeatureLevel::Two => RaftCall::SnapshotWithStarts,
+                FeatureLevel::Three => RaftCall::SnapshotWithLevel,
             };
             let (_, connection) = self.call(call).await?;
             snapshot::send(connection, &self.store, vote, &snapshot.snapshot, level).await

@@ -53,6 +53,9 @@ pub(crate) async fn send(
     if level >= FeatureLevel::Two {
         writer.send(&snapshot.starts, &[], TRANSFER_TIMEOUT).await?;
     }
+    if level >= FeatureLevel::Three {
+        writer.send(&snapshot.has_level_three, &[], TRANSFER_TIMEOUT).await?;
+    }
     let resume_offsets: ResumeOffsets = reader.receive(TRANSFER_TIMEOUT).await?;
     let resume_offsets = match resume_offsets {
         Ok(resume_offsets) if resume_offsets.len() == snapshot.partitions.len() => resume_offsets,
@@ -125,6 +128,9 @@ pub(crate) async fn receive(
         reader.receive(TRANSFER_TIMEOUT).await?;
     if level >= FeatureLevel::Two {
         snapshot.starts = reader.receive(TRANSFER_TIMEOUT).await?;
+    }
+    if level >= FeatureLevel::Three {
+        snapshot.has_level_three = reader.receive(TRANSFER_TIMEOUT).await?;
     }
     // Pass an empty append with the sender's vote to the local openraft, so that it recognises the
     // sender as leader. After that, no earlier leader can append entries that conflict with the

@@ -17,7 +17,8 @@ use super::state::HardState;
 use super::state_machine::APPLY_CHUNK_ENTRIES;
 use super::{Checkpoint, Store};
 use crate::entry::{
-    Addresses, LeaderId, LogId, PartitionIncarnation, PartitionLogEnd, SnapshotMeta, Types,
+    Addresses, FeatureLevel, LeaderId, LogId, PartitionIncarnation, PartitionLogEnd, SnapshotMeta,
+    Types,
 };
 use crate::sync::random_bytes;
 use crate::tasks::boxed;
@@ -64,12 +65,15 @@ impl Store {
         let last = self.state().applied_log_id_and_membership.last_log_id.unwrap_or(first);
         let index = last.index.max(self.catalog.applied().unwrap_or(0));
         let last = Some(LogId::new(last.leader_id, index));
+        let level = self.state().level;
         let checkpoint = Checkpoint {
             meta: single_node_snapshot_meta(id, addresses, last)?,
             catalog: (self.catalog.applied(), export.into()),
             record: (index, self.embedder_state.current().into()),
             partitions,
             starts: Some(self.start_offsets_for_level_upgrade(&[]).await?),
+            // `force-init` keeps level 2, so that the nodes can still be rolled back.
+            has_level_three: level != FeatureLevel::Two,
         };
         boxed(self.save_checkpoint(Arc::new(checkpoint))).await?;
         self.assign_new_cluster_id().await

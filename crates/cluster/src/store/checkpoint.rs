@@ -44,6 +44,9 @@ pub(crate) struct Checkpoint {
     /// other fields.
     #[serde(skip)]
     pub(crate) starts: Option<StartOffsets>,
+    /// Whether the cluster has feature level 3. If so, this is stored and sent after the starts.
+    #[serde(skip)]
+    pub(crate) has_level_three: bool,
 }
 
 impl Checkpoint {
@@ -56,7 +59,11 @@ impl Checkpoint {
     }
 
     pub(crate) fn feature_level(&self) -> FeatureLevel {
-        if self.starts.is_some() { FeatureLevel::Two } else { FeatureLevel::One }
+        match self.starts {
+            Some(_) if self.has_level_three => FeatureLevel::Three,
+            Some(_) => FeatureLevel::Two,
+            None => FeatureLevel::One,
+        }
     }
 
     /// Loads the newer of the two copies, and overwrites the other one if they differ. Blocks.
@@ -108,9 +115,13 @@ impl Checkpoint {
         })?;
         let (checkpoint, rest) = postcard::take_from_bytes(body)
             .map_err(|_| codec::newer_release_error("the checkpoint"))?;
-        let starts =
-            (!rest.is_empty()).then(|| codec::decode("the checkpoint", rest)).transpose()?;
-        Ok(Checkpoint { starts, ..checkpoint })
+        if rest.is_empty() {
+            return Ok(checkpoint);
+        }
+        let (starts, rest) = postcard::take_from_bytes(rest)
+            .map_err(|_| codec::newer_release_error("the checkpoint"))?;
+        let has_level_three = !rest.is_empty() && codec::decode("the checkpoint", rest)?;
+        Ok(Checkpoint { starts: Some(starts), has_level_three, ..checkpoint })
     }
 
     /// Replaces both files, each atomically and durably. Only the owner can read them, because the
@@ -119,6 +130,9 @@ impl Checkpoint {
         let mut body = postcard::to_stdvec(self).map_err(io::Error::other)?;
         if let Some(starts) = &self.starts {
             body = postcard::to_extend(starts, body).map_err(io::Error::other)?;
+        }
+        if self.has_level_three {
+            body = postcard::to_extend(&true, body).map_err(io::Error::other)?;
         }
         let bytes = [&checkpoint_header(self.feature_level() as u32, &body)[..], &body].concat();
         let replace = |name| {
@@ -199,6 +213,7 @@ impl Store {
             record: state.versioned_embedder_state.clone(),
             partitions,
             starts: (state.level >= FeatureLevel::Two).then_some(starts),
+            has_level_three: state.level >= FeatureLevel::Three,
         };
         PendingCheckpoint(self.clone(), Arc::new(checkpoint), dirty)
     }

@@ -117,7 +117,9 @@ impl Store {
         let level = self.state().level;
         match level {
             FeatureLevel::One => self.reset_partition(partition, offset).await,
-            FeatureLevel::Two => boxed(self.extend_with_missing_offsets(partition, offset)).await,
+            FeatureLevel::Two | FeatureLevel::Three => {
+                boxed(self.extend_with_missing_offsets(partition, offset)).await
+            }
         }
     }
 

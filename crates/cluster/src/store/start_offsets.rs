@@ -54,7 +54,7 @@ impl Store {
         match (state.level, &plans[..]) {
             (_, []) => Command::Dropped,
             (FeatureLevel::One, [(partition, plan), ..]) => Command::Trim(*partition, plan.offset),
-            (FeatureLevel::Two, _) => Command::Starts(
+            (FeatureLevel::Two | FeatureLevel::Three, _) => Command::Starts(
                 plans.iter().map(|(partition, plan)| (*partition, plan.offset)).collect(),
             ),
         }
@@ -66,11 +66,8 @@ impl Store {
         partition: PartitionIncarnation,
         consumer: Consumer,
     ) -> bool {
-        !consumer.is_group
-            || self
-                .catalog
-                .group(partition.id().stream, partition.id().topic, consumer.id)
-                .is_some()
+        let Consumer::Group(id) = consumer else { return true };
+        self.catalog.group(partition.id().stream, partition.id().topic, id).is_some()
     }
 
     /// Applies committed start offsets. The engine deletes the segments below them in the

@@ -116,7 +116,7 @@ pub(crate) struct StoreState {
     pub(super) embedder_state_version_at_startup: u64,
     pub(crate) checkpoint: Option<Arc<Checkpoint>>,
     /// The consumer offsets whose value in the engine may differ from the replicated one.
-    pub(crate) stale_consumer_offsets: HashSet<(PartitionIncarnation, Consumer)>,
+    pub(crate) stale_consumer_offsets: HashSet<PartitionIncarnation>,
     /// If set, any of the engine's consumer offsets may differ from the replicated one. All offsets
     /// are compared once the entries below this index are applied.
     pub(crate) resync_consumer_offsets_at_index: Option<u64>,

@@ -196,9 +196,7 @@ impl Store {
                     };
                     // Skip this node's own proposals. Its engine stored the offset before it was
                     // proposed, and may have a later one by now.
-                    state
-                        .stale_consumer_offsets
-                        .extend((!is_own_proposal).then_some((partition, consumer)));
+                    state.stale_consumer_offsets.extend((!is_own_proposal).then_some(partition));
                 }
             }
             Command::Trim(partition, _) if !self.is_current_incarnation(*partition) => {
@@ -212,8 +210,9 @@ impl Store {
                 boxed(self.raise_start_offsets(starts, pending)).await?;
                 let mut state = self.state();
                 (state.level, state.level_upgrade_entry_index, state.may_lack_oldest_messages) =
-                    (FeatureLevel::Two, index, true);
+                    (state.level.max(FeatureLevel::Two), index, true);
             }
+            Command::UpgradeToLevelThree => self.state().level = FeatureLevel::Three,
             Command::Record(base, _) if *base != self.state().versioned_embedder_state.0 => {
                 return Ok(ApplyOutcome::BasedOnOutdatedState);
             }

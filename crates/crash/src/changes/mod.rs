@@ -19,7 +19,7 @@ mod text_format;
 
 use std::collections::BTreeMap;
 
-use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::consumers::ConsumerKey;
 use corelog::{Ack, PartitionId};
 
 use crate::batch_generator::BatchKey;
@@ -154,7 +154,7 @@ impl AdminChange {
 }
 
 pub(crate) fn consumer_key(consumer_id: u32) -> ConsumerKey {
-    ConsumerKey { kind: ConsumerKind::Consumer, id: consumer_id }
+    ConsumerKey::numbered(consumer_id)
 }
 
 /// Builds a topic's name from a number.

@@ -113,7 +113,9 @@ fn read_names<K: Ord + for<'a> Key<SelfType<'a> = K> + 'static>(
     for row in catalog::open_table(read, table)?.iter()? {
         let (key, record) = row?;
         let record = record.value();
-        let is_known = record.starts_with(&schema::RECORD_VERSION.to_le_bytes());
+        let is_known = [schema::RECORD_VERSION, schema::HOLDING_GROUP_RECORD_VERSION]
+            .iter()
+            .any(|version| record.starts_with(&version.to_le_bytes()));
         let len = name_len.get(record).filter(|_| is_known);
         let name = len.and_then(|len| record.get(name_at..name_at + len as usize));
         let name = name.ok_or("a record is too short or from a newer release")?;

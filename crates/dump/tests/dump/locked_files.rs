@@ -98,7 +98,8 @@ fn lock_data_dir(scratch: &ScratchDir) -> File {
 fn a_missed_lock_causes_no_finding_about_consumer_offsets() {
     let scratch = ScratchDir::new();
     let log = Segment::new(0, 0, &[2, 2]).write(&scratch, PARTITION_DIR);
-    let entries = vec![OffsetEntry { kind: ConsumerKind::Consumer, id: 1, offset: 9 }];
+    let entries =
+        vec![OffsetEntry { kind: ConsumerKind::Consumer, id: 1, name_hash: 0, offset: 9 }];
     let mut file = vec![0; 2 * SLOT_LEN];
     OffsetTable { sequence: 1, incarnation: 1, entries }.encode(&mut file[..SLOT_LEN]);
     scratch.write_file(&format!("{PARTITION_DIR}/consumer_offsets"), &file);

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use corelog::consumers::ConsumerKey;
 use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
-use corelog_format::ConsumerKind;
 use corelog_format::checksum::xxh32;
 use serde_json::json;
 
@@ -61,7 +60,7 @@ fn stored_consumer_offsets_are_printed_with_their_lag() {
         let (client, id) = (engine.client(), PartitionId::new(0, 0, 1));
         (0..4).for_each(|_| append(&engine, 1, "x"));
         let (.., group) = client.catalog().create_group(0, 0, "a\nb").wait().unwrap();
-        let consumer = ConsumerKey { kind: ConsumerKind::Consumer, id: xxh32(b"app") };
+        let consumer = ConsumerKey::numbered(xxh32(b"app"));
         client.store_offset(id, consumer, 4, Ack::Durable).wait().unwrap();
         client.store_offset(id, ConsumerKey::group(group), 1, Ack::Durable).wait().unwrap();
         let lags = |filter| {

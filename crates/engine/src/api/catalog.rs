@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use corelog_format::{FormatError, Identifier, Name, OptionsBlock, Partitioning};
 use corelog_shard::PartitionId;
+use corelog_storage::InitialHold;
 
 use crate::api::catalog_replication::{Proposal, ProposalHandler};
 use crate::api::changes_in_flight::ChangeTarget;
@@ -153,12 +154,13 @@ impl Catalog {
     /// exist. It is one atomic change, so any number of threads may call it at every start. For an existing
     /// topic it is a lookup, which is queued only after a change of that same topic.
     ///
-    /// An existing topic is not modified. It keeps its number of partitions, its retention and its
-    /// `compression_algorithm`, which can be changed later and so may differ from `options`.
+    /// If an existing topic has a lower size or age limit, that is raised. A setting that has its default
+    /// value in `options` accepts whatever the topic has.
     ///
     /// # Errors
-    /// `Option` with [`Fixed`](crate::error::OptionError::Fixed) if any other setting differs from the
-    /// existing topic's, and the errors of [`Catalog::create_topic`] except `NameTaken`.
+    /// `Option` with [`Fixed`](crate::error::OptionError::Fixed) or
+    /// [`Differs`](crate::error::OptionError::Differs) if the existing topic differs in any other way, and
+    /// the errors of [`Catalog::create_topic`] except `NameTaken`.
     pub fn ensure_topic(
         &self,
         stream: &str,
@@ -169,7 +171,9 @@ impl Catalog {
         let is_plain = self.precondition.is_none() && self.proposal_handler.is_none();
         let look_up = |model: &CatalogModel, found| {
             let is_settled = !self.control.changes_in_flight.may_alter(model, found);
-            is_settled.then(|| model.plan_ensure_topic(stream, topic, &options, now_us))
+            let planned =
+                is_settled.then(|| model.plan_ensure_topic(stream, topic, &options, now_us));
+            planned.filter(|it| it.as_ref().map_or(true, |(_, plan)| plan.is_empty()))
         };
         if is_plain && let Some(Some(found)) = self.with_served_topic(stream, topic, look_up) {
             return Change::completed(found.map(|(ids, _)| ids));
@@ -325,7 +329,8 @@ impl Catalog {
         })
     }
 
-    /// Creates a consumer group. Returns the ids of the stream, the topic and the group.
+    /// Creates a consumer group. Returns the ids of the stream, the topic and the group. From now
+    /// on, retention keeps the messages that the group has yet to commit, in all partitions.
     ///
     /// # Errors
     /// `NameTaken`, or `Full` if the topic has used all group ids.
@@ -335,6 +340,18 @@ impl Catalog {
         topic: impl Into<Ident>,
         name: &str,
     ) -> Change<(u32, u32, u32)> {
+        self.create_group_with_hold(stream, topic, name, InitialHold::Everywhere)
+    }
+
+    /// Like [`Catalog::create_group`], for a cluster whose level does not allow every `hold`.
+    #[doc(hidden)]
+    pub fn create_group_with_hold(
+        &self,
+        stream: impl Into<Ident>,
+        topic: impl Into<Ident>,
+        name: &str,
+        hold: InitialHold,
+    ) -> Change<(u32, u32, u32)> {
         let (stream, topic, name) = (stream.into(), topic.into(), name.to_owned());
         let now_us = crate::catalog::now_us();
         self.submit_change(move |model| {
@@ -342,8 +359,24 @@ impl Catalog {
                 stream.to_wire_identifier()?,
                 topic.to_wire_identifier()?,
                 &name,
+                hold.clone(),
                 now_us,
             )
+        })
+    }
+
+    /// Makes sure that the group `name` exists and holds retention in `partition`. Returns its id.
+    pub(crate) fn create_consumer(
+        &self,
+        stream: u32,
+        topic: u32,
+        partition: Option<u32>,
+        name: &str,
+    ) -> Change<u32> {
+        let name = name.to_owned();
+        let now_us = crate::catalog::now_us();
+        self.submit_change(move |model| {
+            model.plan_create_consumer(stream, topic, partition, &name, now_us)
         })
     }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use corelog_shard::{Call, OffsetError, PartitionId, PollCall, PollError, Unavailable};
-use corelog_storage::{ConsumerKey, PollQuery};
+use corelog_storage::{ConsumerKey, PollQuery, ProvisionalCommit};
 
 use crate::api::engine_control::EngineControl;
 use crate::api::member_futures::{AuthorizedMemberCall, MemberPoll, MemberStore};
@@ -114,6 +114,17 @@ impl Groups {
     pub fn disconnect(&self, client: ClientId) -> usize {
         let left = |group: &GroupId| self.leave(Member { group: *group, client }).is_ok();
         self.of(client).iter().filter(|group| left(group)).count()
+    }
+
+    /// Undoes the provisional `commit` of a member's poll, if `partition` is still assigned to that
+    /// member. Otherwise the commit is kept, because another member may have continued from it.
+    pub fn undo_commit(&self, member: Member, partition: u32, commit: ProvisionalCommit) {
+        let authorized = self.authorize_member_call(member, partition, |slot| {
+            slot.begin_offset_store(member.client).map(|epoch| (epoch, ()))
+        });
+        let Ok((call, ())) = authorized else { return commit.confirm() };
+        drop(commit);
+        call.partition_slot.end_offset_store(call.ownership_epoch, None);
     }
 
     /// Starts a member's poll, if the group allows it. `offset` looks up the stored offset, and

@@ -55,10 +55,19 @@ impl Poll {
     }
 
     /// Stores the offset of the last returned message for `who`, unless a higher one is stored. The
-    /// offset becomes durable within a second; the poll does not wait for that.
+    /// offset becomes durable within a second; the poll does not wait for that. If the offset
+    /// cannot be stored, as for one consumer too many, the poll fails.
     pub fn auto_commit(mut self, who: ConsumerKey) -> Poll {
         self.query.commit = Some(who);
         self
+    }
+
+    /// Like [`Poll::auto_commit`], for a server that forwards the messages. The commit is undone
+    /// unless the server confirms it; see
+    /// [`Records::take_provisional_commit`](crate::Records::take_provisional_commit).
+    pub fn commit_provisionally(mut self, who: ConsumerKey) -> Poll {
+        self.query.is_commit_provisional = true;
+        self.auto_commit(who)
     }
 
     /// If no messages are available, waits up to `wait` and completes as soon as some arrive. On a

@@ -57,7 +57,8 @@ impl CatalogModel {
             let record = Some(TopicRecord { next_group_id: id + 1, ..topic.record.clone() });
             plan.rows.push(Row::Topic { stream, id: topic_id, record });
             let name = unused_placeholder_name(Some(&topic.groups), "group", id);
-            let record = Some(GroupRecord { created_us: now_us(), name });
+            let hold = corelog_storage::InitialHold::Nowhere;
+            let record = Some(GroupRecord { created_us: now_us(), name, hold });
             plan.rows.push(Row::Group { stream, topic: topic_id, id, record });
         }
         plan

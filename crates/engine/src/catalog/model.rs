@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicU32;
 
 use corelog_format::Identifier;
 use corelog_shard::{Follow, PartitionId};
+use corelog_storage::GroupSettings;
 
 use super::named_map::{HasName, NamedMap};
 use super::plan::PartitionIncarnation;
@@ -170,6 +171,9 @@ impl CatalogModel {
                 let memberships = Arc::clone(&self.memberships);
                 let topic_item = self.topic_mut(stream, topic)?;
                 let is_applied = match record {
+                    Some(record) if topic_item.groups.id_of(&record.name) == Some(id) => {
+                        topic_item.groups.get_mut(id).map(|group| group.record = record).is_some()
+                    }
                     Some(record) => {
                         let count = topic_item.record.partition_count();
                         let roster =
@@ -455,7 +459,7 @@ impl Topic {
         from: u32,
     ) -> impl Iterator<Item = PartitionEntry> + '_ {
         let numbered = (from..).zip(self.partitions.iter().skip(from as usize));
-        let topic_state = self.retention_and_groups();
+        let topic_state = self.record.partition_settings(self.group_records());
         numbered.map(move |(partition, record)| PartitionEntry {
             id: PartitionId::new(stream, topic, partition),
             incarnation: record.incarnation,
@@ -464,11 +468,28 @@ impl Topic {
         })
     }
 
-    /// Returns the topic state that its partitions need: the retention policy and the consumer
-    /// groups.
-    fn retention_and_groups(&self) -> Follow {
-        let groups = self.groups.iter().map(|(id, _)| id).collect();
-        let retention = self.record.options.config().partition_retention();
-        Follow { retention, groups, next_group: self.record.next_group_id }
+    pub(super) fn group_records(&self) -> impl Iterator<Item = (u32, &GroupRecord)> {
+        self.groups.iter().map(|(id, group)| (id, &group.record))
+    }
+}
+
+impl TopicRecord {
+    /// Returns what the topic's partitions need: the retention policy and the consumer groups.
+    pub(super) fn partition_settings<'a>(
+        &self,
+        groups: impl Iterator<Item = (u32, &'a GroupRecord)>,
+    ) -> Follow {
+        let settings = |(id, group): (u32, &GroupRecord)| GroupSettings {
+            id,
+            name: Arc::clone(&group.name),
+            hold: group.hold.clone(),
+        };
+        let group_settings: Arc<[_]> = groups.map(settings).collect();
+        Follow {
+            retention: self.options.config().partition_retention(),
+            groups: group_settings.iter().map(|group| group.id).collect(),
+            next_group: self.next_group_id,
+            group_settings,
+        }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog_format::{Identifier, Name, OptionsBlock};
 use corelog_shard::{Follow, PartitionId};
+use corelog_storage::InitialHold;
 
 use super::PartitionEntry;
 use super::error::{CatalogItem, ChangeError};
@@ -159,8 +160,13 @@ impl CatalogModel {
         if let Some(id) = topics.id_of(&name)
             && let Some(topic) = topics.get(id)
         {
-            topic.record.options.check_immutable_settings_match(options)?;
-            return Ok((ids(id, topic.record.partition_count()), before));
+            let update = topic.record.options.update_to_match(options)?;
+            let [stream, number] = [stream, id].map(Identifier::Numeric);
+            let plan = match update == TopicUpdate::new() {
+                true => before,
+                false => self.plan_alter_topic(stream, number, &update)?.1,
+            };
+            return Ok((ids(id, topic.record.partition_count()), plan));
         }
         let ((_, id), mut plan) =
             self.plan_topic_with_checked_name(stream, topics, name, options, now_us)?;
@@ -349,6 +355,7 @@ impl CatalogModel {
         stream: Identifier<'_>,
         topic: Identifier<'_>,
         name: &str,
+        hold: InitialHold,
         now_us: u64,
     ) -> PlanResult<(u32, u32, u32)> {
         let (stream_id, stream) = self.require_stream(stream)?;
@@ -362,13 +369,67 @@ impl CatalogModel {
         let Some(next_group) = id.checked_add(1) else {
             return Err(ChangeError::Full { what: CatalogItem::ConsumerGroup, max: u32::MAX });
         };
-        let record = Some(GroupRecord { created_us: now_us, name });
-        let topic_record = Some(TopicRecord { next_group_id: next_group, ..topic.record.clone() });
-        let rows = vec![
-            Row::Topic { stream: stream_id, id: topic_id, record: topic_record },
-            Row::Group { stream: stream_id, topic: topic_id, id, record },
+        let group = GroupRecord { created_us: now_us, name, hold };
+        let record = TopicRecord { next_group_id: next_group, ..topic.record.clone() };
+        let settings = record.partition_settings(topic.group_records().chain([(id, &group)]));
+        let mut plan = ChangePlan::default();
+        let held = (0..record.partition_count()).filter(|partition| group.hold.covers(*partition));
+        plan.queue_partition_settings(stream_id, topic_id, held, &settings);
+        plan.rows = vec![
+            Row::Topic { stream: stream_id, id: topic_id, record: Some(record) },
+            Row::Group { stream: stream_id, topic: topic_id, id, record: Some(group) },
         ];
-        Ok(((stream_id, topic_id, id), ChangePlan { rows, ..ChangePlan::default() }))
+        Ok(((stream_id, topic_id, id), plan))
+    }
+
+    /// Returns the id of the group `name`, if it serves a consumer of `partition` as it is.
+    pub(crate) fn consumer_group_id(
+        &self,
+        stream: u32,
+        topic: u32,
+        partition: Option<u32>,
+        name: &str,
+    ) -> Option<u32> {
+        let groups = &self.streams.get(stream)?.topics.get(topic)?.groups;
+        let id = groups.id_of(name)?;
+        match (&groups.get(id)?.record.hold, partition) {
+            (InitialHold::Partitions(held), Some(partition)) if !held.contains(&partition) => None,
+            _ => Some(id),
+        }
+    }
+
+    /// Plans that the group `name` exists and holds retention in `partition`, and returns its id.
+    /// Without a partition, a new group holds retention in all of them.
+    pub(crate) fn plan_create_consumer(
+        &self,
+        stream: u32,
+        topic_id: u32,
+        partition: Option<u32>,
+        name: &str,
+        now_us: u64,
+    ) -> PlanResult<u32> {
+        if let Some(id) = self.consumer_group_id(stream, topic_id, partition, name) {
+            return Ok((id, ChangePlan::default()));
+        }
+        let identifiers = [stream, topic_id].map(Identifier::Numeric);
+        let (_, topic) = require_topic(self.require_stream(identifiers[0])?.1, identifiers[1])?;
+        let Some((id, old)) = topic.group_records().find(|(_, group)| *group.name == *name) else {
+            let only = |partition| InitialHold::Partitions([partition].into());
+            let hold = partition.map_or(InitialHold::Everywhere, only);
+            let ((.., id), plan) =
+                self.plan_create_group(identifiers[0], identifiers[1], name, hold, now_us)?;
+            return Ok((id, plan));
+        };
+        let mut group = old.clone();
+        if let InitialHold::Partitions(held) = &mut group.hold {
+            *held = held.iter().copied().chain(partition).collect();
+        }
+        let others = topic.group_records().filter(|(other, _)| *other != id);
+        let settings = topic.record.partition_settings(others.chain([(id, &group)]));
+        let row = Row::Group { stream, topic: topic_id, id, record: Some(group) };
+        let mut plan = ChangePlan { rows: vec![row], ..ChangePlan::default() };
+        plan.queue_partition_settings(stream, topic_id, partition, &settings);
+        Ok((id, plan))
     }
 
     pub(crate) fn plan_delete_group(
@@ -385,18 +446,10 @@ impl CatalogModel {
             .ok_or_else(|| unknown_item_error(CatalogItem::ConsumerGroup, group))?;
         let row = Row::Group { stream: stream_id, topic: topic_id, id, record: None };
         let mut plan = ChangePlan { rows: vec![row], ..ChangePlan::default() };
-        plan.queue_retention_and_group_updates(
-            stream_id,
-            topic_id,
-            topic,
-            &topic.record,
-            0..topic.partitions.len() as u32,
-        );
-        let groups = topic.groups.iter().map(|(other, _)| other).filter(|other| *other != id);
-        let groups: Arc<[u32]> = groups.collect();
-        plan.retention_and_group_updates
-            .iter_mut()
-            .for_each(|(_, topic_state)| topic_state.groups = Arc::clone(&groups));
+        let others = topic.group_records().filter(|(other, _)| *other != id);
+        let settings = topic.record.partition_settings(others);
+        let partitions = 0..topic.record.partition_count();
+        plan.queue_partition_settings(stream_id, topic_id, partitions, &settings);
         Ok(((), plan))
     }
 
@@ -525,13 +578,19 @@ impl ChangePlan {
         record: &TopicRecord,
         partitions: Range<u32>,
     ) {
-        let retention = record.options.config().partition_retention();
-        let groups: Arc<[u32]> = topic.groups.iter().map(|(group, _)| group).collect();
-        self.retention_and_group_updates.extend(partitions.map(|partition| {
-            let groups = Arc::clone(&groups);
-            let topic_state = Follow { retention, groups, next_group: record.next_group_id };
-            (PartitionId::new(stream, id, partition), topic_state)
-        }));
+        let settings = record.partition_settings(topic.group_records());
+        self.queue_partition_settings(stream, id, partitions, &settings);
+    }
+
+    fn queue_partition_settings(
+        &mut self,
+        stream: u32,
+        topic: u32,
+        partitions: impl IntoIterator<Item = u32>,
+        settings: &Follow,
+    ) {
+        let update = |partition| (PartitionId::new(stream, topic, partition), settings.clone());
+        self.retention_and_group_updates.extend(partitions.into_iter().map(update));
     }
 
     /// Deletes the partitions numbered `from` and higher. Their rows are removed in descending

@@ -8,10 +8,11 @@ use corelog_format::catalog::topic::{
     FLAG_VERIFY_READS,
 };
 use corelog_format::catalog::{
-    FieldLayout, RECORD_VERSION as VERSION, partition, stream_or_group, topic,
+    FieldLayout, HOLDING_GROUP_RECORD_VERSION, RECORD_VERSION as VERSION, partition,
+    stream_or_group, topic,
 };
 use corelog_format::{Compression, Name, OptionsBlock};
-use corelog_storage::LogConfig;
+use corelog_storage::{InitialHold, LogConfig};
 
 use super::CatalogError;
 use crate::topic::{
@@ -47,6 +48,7 @@ pub(crate) struct PartitionRecord {
 pub(crate) struct GroupRecord {
     pub(crate) created_us: u64,
     pub(crate) name: Arc<str>,
+    pub(crate) hold: InitialHold,
 }
 
 /// Reads a field of a record whose length [`check_fixed_part`] has checked.
@@ -61,15 +63,16 @@ fn check_fixed_part(
     bytes: &[u8],
     len: usize,
     reserved: FieldLayout,
+    newest_version: u16,
 ) -> Result<(), CatalogError> {
     let version = bytes.first_chunk().map(|first| u16::from_le_bytes(*first));
     match version {
-        Some(VERSION) => {}
-        Some(found) if found > VERSION => {
+        Some(found) if (VERSION..=newest_version).contains(&found) => {}
+        Some(found) if found > newest_version => {
             return Err(CatalogError::Newer {
                 what: record,
                 found: u32::from(found),
-                known: u32::from(VERSION),
+                known: u32::from(newest_version),
             });
         }
         _ => return Err(CatalogError::damaged(format!("a {record} record has no version"))),
@@ -108,22 +111,36 @@ fn encode_stream_or_group(created_us: u64, name: &str) -> Vec<u8> {
 }
 
 /// The fields that the records of streams and of groups both consist of.
-struct StreamOrGroup {
+struct StreamOrGroup<'a> {
     created_us: u64,
     name: Arc<str>,
+    /// The bytes after the name, if the record's version has that part.
+    held_partitions: Option<&'a [u8]>,
 }
 
-fn decode_stream_or_group(
+fn decode_stream_or_group<'a>(
     record: &'static str,
-    bytes: &[u8],
-) -> Result<StreamOrGroup, CatalogError> {
-    check_fixed_part(record, bytes, stream_or_group::FIXED_PART_LEN, stream_or_group::RESERVED)?;
+    bytes: &'a [u8],
+    newest_version: u16,
+) -> Result<StreamOrGroup<'a>, CatalogError> {
+    check_fixed_part(
+        record,
+        bytes,
+        stream_or_group::FIXED_PART_LEN,
+        stream_or_group::RESERVED,
+        newest_version,
+    )?;
     let name_len = read_field(stream_or_group::NAME_LEN, bytes);
     let (name, rest) = split_off_name(record, &bytes[stream_or_group::FIXED_PART_LEN..], name_len)?;
-    if !rest.is_empty() {
+    let has_hold = read_field(stream_or_group::VERSION, bytes) > u64::from(VERSION);
+    if !(rest.is_empty() || (has_hold && rest.len().is_multiple_of(size_of::<u32>()))) {
         return Err(CatalogError::damaged(format!("a {record} record is too long")));
     }
-    Ok(StreamOrGroup { created_us: read_field(stream_or_group::CREATED_US, bytes), name })
+    Ok(StreamOrGroup {
+        created_us: read_field(stream_or_group::CREATED_US, bytes),
+        name,
+        held_partitions: has_hold.then_some(rest),
+    })
 }
 
 impl StreamRecord {
@@ -132,19 +149,35 @@ impl StreamRecord {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        let StreamOrGroup { created_us, name } = decode_stream_or_group("stream", bytes)?;
+        let StreamOrGroup { created_us, name, .. } =
+            decode_stream_or_group("stream", bytes, VERSION)?;
         Ok(StreamRecord { created_us, name })
     }
 }
 
 impl GroupRecord {
     pub(super) fn encode(&self) -> Vec<u8> {
-        encode_stream_or_group(self.created_us, &self.name)
+        let mut bytes = encode_stream_or_group(self.created_us, &self.name);
+        if self.hold != InitialHold::Nowhere {
+            stream_or_group::VERSION.put(&mut bytes, u64::from(HOLDING_GROUP_RECORD_VERSION));
+        }
+        if let InitialHold::Partitions(partitions) = &self.hold {
+            bytes.extend(partitions.iter().flat_map(|partition| partition.to_le_bytes()));
+        }
+        bytes
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        let StreamOrGroup { created_us, name } = decode_stream_or_group("consumer group", bytes)?;
-        Ok(GroupRecord { created_us, name })
+        let StreamOrGroup { created_us, name, held_partitions } =
+            decode_stream_or_group("consumer group", bytes, HOLDING_GROUP_RECORD_VERSION)?;
+        let hold = match held_partitions {
+            None => InitialHold::Nowhere,
+            Some([]) => InitialHold::Everywhere,
+            Some(bytes) => InitialHold::Partitions(
+                bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect(),
+            ),
+        };
+        Ok(GroupRecord { created_us, name, hold })
     }
 }
 
@@ -195,7 +228,7 @@ impl TopicRecord {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        check_fixed_part("topic", bytes, topic::FIXED_PART_LEN, topic::RESERVED)?;
+        check_fixed_part("topic", bytes, topic::FIXED_PART_LEN, topic::RESERVED, VERSION)?;
         let get = |field: FieldLayout| read_field(field, bytes);
         let damaged = |why: String| CatalogError::damaged(format!("a topic record {why}"));
         let flags = get(topic::FLAGS);
@@ -267,7 +300,7 @@ impl PartitionRecord {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        check_fixed_part("partition", bytes, partition::RECORD_LEN, partition::RESERVED)?;
+        check_fixed_part("partition", bytes, partition::RECORD_LEN, partition::RESERVED, VERSION)?;
         if bytes.len() != partition::RECORD_LEN {
             return Err(CatalogError::damaged("a partition record is too long".to_owned()));
         }

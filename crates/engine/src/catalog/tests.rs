@@ -3,6 +3,7 @@
 use std::fs;
 
 use corelog_format::Identifier;
+use corelog_storage::InitialHold;
 
 use super::*;
 use crate::topic::{TopicConfig, TopicOptions};
@@ -51,7 +52,13 @@ fn created_items_survive_a_reopen_and_have_unique_incarnations() {
     let first = create_stream_and_topic(&catalog, "first", 3);
     let second = create_stream_and_topic(&catalog, "second", 1_000);
     let (group, _) = commit_change(&catalog, |model| {
-        model.plan_create_group(Identifier::Numeric(1), Identifier::Numeric(0), "readers", 3)
+        model.plan_create_group(
+            Identifier::Numeric(1),
+            Identifier::Numeric(0),
+            "readers",
+            InitialHold::Everywhere,
+            3,
+        )
     })
     .unwrap();
     assert_eq!((first.len(), second.len(), group), (3, 1_000, (1, 0, 0)));
@@ -99,7 +106,13 @@ fn loading_the_rows_of_a_model_reproduces_the_model() {
     for name in ["readers", "others"] {
         let stream = Identifier::Numeric(2);
         let made = move |model: &CatalogModel| {
-            model.plan_create_group(stream, Identifier::Numeric(0), name, 3)
+            model.plan_create_group(
+                stream,
+                Identifier::Numeric(0),
+                name,
+                InitialHold::Everywhere,
+                3,
+            )
         };
         commit_change(&catalog, made).unwrap();
     }
@@ -126,7 +139,13 @@ fn a_deleted_stream_stays_deleted_after_a_reopen() {
     create_stream_and_topic(&catalog, "first", 3);
     let kept = create_stream_and_topic(&catalog, "second", 2);
     commit_change(&catalog, |model| {
-        model.plan_create_group(Identifier::Numeric(0), Identifier::Numeric(0), "readers", 3)
+        model.plan_create_group(
+            Identifier::Numeric(0),
+            Identifier::Numeric(0),
+            "readers",
+            InitialHold::Everywhere,
+            3,
+        )
     })
     .unwrap();
     commit_change(&catalog, |model| model.plan_delete_stream(Identifier::Numeric(0))).unwrap();

@@ -57,7 +57,11 @@ impl Error {
         use storage::AppendError::Poisoned;
         is!(
             self,
-            AppendError::Closed | AppendError::PartitionFailed(_) | AppendError::OnShard,
+            AppendError::Closed | AppendError::OnShard,
+            AppendError::PartitionFailed(error::PartitionFailure {
+                reason: error::FailureReason::Panicked(_),
+                ..
+            }),
             AppendError::Storage(Poisoned(_)),
             Poisoned(_),
             error::RunError::Closed | error::RunError::Panicked | error::RunError::NeedsGlommio,
@@ -100,6 +104,7 @@ fn is_always_transient(cause: &(dyn StdError + 'static)) -> bool {
         error::RunError::Busy,
         error::Unavailable::Busy,
         Append::StorageFull(_) | Append::NoSegment(_) | Append::NoFile(_),
+        Append::HeldAboveLimit(_),
         Poll::Unreadable { .. } | Poll::Fetching,
         Trim::BackupRunning | Trim::Manifest(_),
         storage::LogError::BackupRunning | storage::LogError::NotRecorded(_),

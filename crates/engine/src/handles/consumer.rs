@@ -16,8 +16,9 @@ use crate::error::TopicError;
 /// message after processing it therefore processes every message at least once. Readers of the same
 /// consumer do not divide its messages among them.
 ///
-/// **Once it has committed, a consumer holds retention**: size and age limits delete no message after
-/// its position, however long it is idle. [Delete](Consumer::delete) a consumer that is no longer used.
+/// From its creation, a consumer holds retention in its partition: size and age limits delete no
+/// message that it has yet to commit, however long it is idle. If the disk then nearly fills up, the
+/// partition refuses appends. [Delete](Consumer::delete) a consumer that is no longer used.
 #[derive(Debug, Clone)]
 pub struct Consumer {
     topic: Topic,
@@ -29,6 +30,27 @@ pub struct Consumer {
 impl Consumer {
     pub(super) fn new(topic: Topic, name: Arc<str>, group_id: u32) -> Consumer {
         Consumer { topic, name, group_id }
+    }
+
+    /// Finds or creates the consumer `name`, which holds retention in the partition of `topic`, or
+    /// in all partitions if none is selected.
+    pub(super) fn open(topic: &Topic, name: &str) -> Pending<Consumer> {
+        let (handle, name) = (topic.clone(), Arc::<str>::from(name));
+        let partition = topic.id().ok().map(|id| id.partition);
+        let (stream, topic_id) = (topic.binding.stream_id, topic.binding.topic_id);
+        let found = topic
+            .binding
+            .look_up(|model| model.consumer_group_id(stream, topic_id, partition, &name));
+        match found {
+            Ok(Some(id)) => return Pending::ready(Ok(Consumer::new(handle, name, id))),
+            Ok(None) => {}
+            Err(error) => return Pending::failed(error),
+        }
+        let group = Arc::clone(&name);
+        let created = topic.binding.change(move |catalog, stream, topic| {
+            catalog.create_consumer(stream, topic, partition, &group)
+        });
+        Pending::new(async move { Ok(Consumer::new(handle, name, created.await?)) })
     }
 
     /// The consumer's name.

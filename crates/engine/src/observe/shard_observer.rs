@@ -7,17 +7,22 @@ use corelog_shard::{FailureReason, Observer, PartitionId, ShardNotice, Took};
 use corelog_storage::{Ack, JournalNotice, Notice, OpenError};
 
 use super::panics::PanicStats;
-use super::{ShardLatencyMeter, Timed};
+use super::{Faults, ShardLatencyMeter, Timed};
 
 /// The observer of one shard. Local to the shard's thread.
 pub(crate) struct ShardObserver {
     meter: Rc<ShardLatencyMeter>,
     panics: Arc<PanicStats>,
+    faults: Arc<Faults>,
 }
 
 impl ShardObserver {
     pub(crate) fn new(meter: Rc<ShardLatencyMeter>, panics: Arc<PanicStats>) -> ShardObserver {
-        ShardObserver { meter, panics }
+        ShardObserver { meter, panics, faults: Arc::default() }
+    }
+
+    pub(crate) fn reporting_to(self, faults: Arc<Faults>) -> ShardObserver {
+        ShardObserver { faults, ..self }
     }
 
     fn log_notice(&self, id: PartitionId, notice: &Notice<'_>) {
@@ -38,6 +43,7 @@ impl ShardObserver {
             Notice::GapSkipped { from, resume } => {
                 events.log_poll_skipped_gap(shard, id, *from, *resume)
             }
+            Notice::AppendsRefused(holder) => events.log_appends_refused(shard, id, holder),
             Notice::RetentionBlocked(hold) => events.log_retention_blocked(shard, id, *hold),
             Notice::ConsumerOvertaken { consumer, offset } => {
                 events.log_retention_deleted_unread_messages(shard, id, *consumer, *offset)
@@ -94,6 +100,7 @@ impl Observer for ShardObserver {
     }
 
     fn notice(&self, id: PartitionId, notice: &ShardNotice<'_>) {
+        self.faults.observe(id, notice);
         let (shard, events) = (self.meter.shard(), self.meter.events());
         match notice {
             ShardNotice::Opened { report, reopened } => {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::consumers::ConsumerKey;
 use corelog::error::{OffsetError, storage};
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::{HeaderValue, OptionsBuilder};
@@ -19,11 +19,11 @@ use crate::support::{
 };
 
 fn consumer_key(id: u32) -> ConsumerKey {
-    ConsumerKey { kind: ConsumerKind::Consumer, id }
+    ConsumerKey::numbered(id)
 }
 
 fn group_key(id: u32) -> ConsumerKey {
-    ConsumerKey { kind: ConsumerKind::ConsumerGroup, id }
+    ConsumerKey::group(id)
 }
 
 fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64, len: usize) {
@@ -290,19 +290,24 @@ fn stored_offsets_are_deleted_with_their_group_partition_or_topic() {
 /// A crash may happen after the catalog has deleted a group but before the partitions have deleted
 /// its offsets. Those offsets must not hold back retention for ever.
 #[test]
-fn offsets_of_unknown_groups_are_deleted_at_startup() {
+fn offsets_of_deleted_groups_are_deleted_at_startup() {
     let dir = fresh_dir("consumers_ghosts");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     append_tagged_batch(&client, PARTITION, 1, 10);
     let (_, _, id) = client.catalog().create_group(0, 0, "g").wait().expect("it is new");
-    for key in [group_key(id), group_key(99), consumer_key(99)] {
+    let (_, _, gone) = client.catalog().create_group(0, 0, "gone").wait().expect("it is new");
+    let keys = [group_key(id), group_key(gone), consumer_key(gone)];
+    for key in keys {
         client.store_offset(PARTITION, key, 0, Ack::Durable).wait().expect("it is there");
     }
+    let file = super::support::partition_dir(&dir, PARTITION).join("consumer_offsets");
+    let before_deletion = std::fs::read(&file).expect("it was stored");
+    client.catalog().delete_group(0, 0, gone).wait().expect("it is there");
     engine.close_blocking().expect("nothing is wrong");
-    let engine = builder(&dir, 1).strict_directories(false).open().expect("what was closed opens");
+    std::fs::write(file, before_deletion).expect("it is closed");
+    let engine = builder(&dir, 1).open().expect("what was closed opens");
     let client = engine.client();
-    let stored = [group_key(id), group_key(99), consumer_key(99)]
-        .map(|key| client.offset(PARTITION, key).wait().expect("it is known"));
+    let stored = keys.map(|key| client.offset(PARTITION, key).wait().expect("it is known"));
     assert_eq!(stored, [Some(0), None, Some(0)]);
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -11,7 +11,7 @@ use std::sync::{Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::consumers::ConsumerKey;
 use corelog::error::OpenError;
 use corelog::stats::Scope;
 use corelog::{Ack, Client, Poll, TopicConfig};
@@ -40,7 +40,7 @@ fn segment_count(client: &Client) -> usize {
 fn polling_does_not_advance_the_stored_offset() {
     let dir = fresh_dir("peek");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    let me = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
+    let me = ConsumerKey::numbered(1);
     let offsets: Vec<_> = (0..5).map(|tag| append_tagged_batch(&client, tag, 100)).collect();
     assert_eq!(offsets, [0, 1, 2, 3, 4]);
     let peek = || {

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::Poll as Polled;
 use std::time::Duration;
 
-use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::consumers::ConsumerKey;
 use corelog::machine::Runtime;
 use corelog::{Ack, Client, Poll, TopicConfig};
 
@@ -76,7 +76,7 @@ fn poll_once_and_drop(mut future: impl Future + Unpin) {
 
 /// Makes a thousand rounds of every kind of call, and drops each future at once or after one poll.
 fn start_and_drop_calls(client: &Client, first_tag: u64) {
-    let me = ConsumerKey { kind: ConsumerKind::Consumer, id: 7 };
+    let me = ConsumerKey::numbered(7);
     for number in first_tag..first_tag + 1_000 {
         let append = client.append(PARTITION, tagged_batch(number, 1, 4_000), Ack::Durable);
         let poll = client.poll(PARTITION, Poll::offset(number % 700).max_bytes(100_000));

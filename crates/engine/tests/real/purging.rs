@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::consumers::ConsumerKey;
 use corelog::error::{AppendError, PollError, storage};
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::BatchHeader;
@@ -17,7 +17,7 @@ use crate::support::{
     reopen_and_assert_clean_shutdown, small_segments_config, tagged_batch, verified_batches,
 };
 
-const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
+const CONSUMER: ConsumerKey = ConsumerKey::numbered(1);
 const PURGED_PARTITION: PartitionId = PARTITION;
 
 /// Whether `error` means that the partition is being purged or was deleted.

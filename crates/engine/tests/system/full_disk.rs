@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::consumers::ConsumerKey;
 use corelog::error::{AppendError, ControlError, ReopenError, storage};
 use corelog::{Ack, Client, TopicConfig, TopicUpdate};
 use corelog_testkit::small_disk::{self, fill_free_space};
@@ -175,7 +175,7 @@ fn operations_that_free_space_work_on_a_completely_full_disk() {
         // directories into it.
         catalog.purge_topic(0, 0).wait().unwrap();
         (0..120).for_each(|tag| drop(append(&client, tag, Ack::Written).unwrap()));
-        let consumer = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
+        let consumer = ConsumerKey::numbered(1);
         let group = ConsumerKey::group(catalog.create_group(0, 0, "readers").wait().unwrap().2);
         client.store_offset(PARTITION, consumer, 0, Ack::Durable).wait().unwrap();
         let filler = fs::File::create(disk.join("filler")).unwrap();

@@ -5,6 +5,8 @@ mod chosen;
 mod file_systems;
 mod frozen_file_system;
 mod full_disk;
+mod handles_on_full_disk;
+mod held_topic;
 mod idle;
 mod locked_memory;
 mod mounts;

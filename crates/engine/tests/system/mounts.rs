@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 
-use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::consumers::ConsumerKey;
 use corelog::error::{ChangeError, OffsetError};
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_testkit::small_disk::{self, set_immutable};
@@ -15,7 +15,7 @@ use crate::support::{
     open_with_topic, partition_dir, poll_to_end, reopen_and_assert_clean_shutdown, tagged_batch,
 };
 
-const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
+const CONSUMER: ConsumerKey = ConsumerKey::numbered(1);
 
 /// A read-only mount of a directory, until it is dropped.
 struct ReadOnlyMount {

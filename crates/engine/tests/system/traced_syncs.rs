@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::consumers::ConsumerKey;
 use corelog::machine::{Runtime, SyncMethod};
 use corelog::{Ack, TopicConfig};
 use corelog_testkit::small_disk;
@@ -167,7 +167,7 @@ fn assert_dsync_only_for_overwrites(runtime: Runtime) {
             trace.write_control_file("trace_marker", "appended");
         }
         for offset in 0..3 {
-            let consumer = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
+            let consumer = ConsumerKey::numbered(1);
             client.store_offset(PARTITION, consumer, offset, Ack::Durable).wait().unwrap();
             trace.write_control_file("trace_marker", "stored");
         }

@@ -6,11 +6,13 @@ use super::envelope::{
     FIRST_VERSION, ObjectError, RecordWriter, check_range, checked_id, decode_versioned_record,
     read_list, read_u64s,
 };
-use crate::{ConsumerKind, FileKind, OFFSET_ENTRIES_MAX, OffsetEntry};
+use crate::{FileKind, OFFSET_ENTRIES_MAX, OffsetEntry};
 
 const MAGIC: [u8; 8] = *b"CLOGTMAN";
 /// The version that ends with the visible start.
 const VISIBLE_START_VERSION: u64 = 2;
+/// The version whose consumer offsets may have name hashes. It ends with the visible start, or 0.
+const NAMED_CONSUMERS_VERSION: u64 = 3;
 const FLAG_DAMAGED: u64 = 1;
 const FLAG_NON_MONOTONIC_TIMESTAMPS: u64 = 2;
 /// The upper bound on decoded offsets, sequences and generations, so that adding two of them cannot
@@ -48,7 +50,7 @@ pub struct RemoteManifest {
     pub last_timestamp: u64,
     /// The uploaded segments, in ascending order and without overlap.
     pub segments: Vec<RemoteSegment>,
-    /// The stored consumer offsets, sorted by kind and id. They may be beyond
+    /// The stored consumer offsets, sorted by [`OffsetEntry::sort_key`]. They may be beyond
     /// [`RemoteManifest::end`].
     pub offsets: Vec<OffsetEntry>,
 }
@@ -139,7 +141,13 @@ impl RemoteManifest {
 
     fn encode_with_visible_start(&self, visible_start: u64) -> Vec<u8> {
         let hides_messages = visible_start > self.start;
-        let version = if hides_messages { VISIBLE_START_VERSION } else { FIRST_VERSION };
+        let version = if self.offsets.iter().any(|entry| entry.name_hash != 0) {
+            NAMED_CONSUMERS_VERSION
+        } else if hides_messages {
+            VISIBLE_START_VERSION
+        } else {
+            FIRST_VERSION
+        };
         let mut out = RecordWriter::with_version(MAGIC, version);
         out.put_u64s([self.incarnation, self.generation, self.sequence, self.is_ended.into()]);
         out.put_u64s([self.start, self.last_timestamp]);
@@ -150,10 +158,10 @@ impl RemoteManifest {
             out.put_u64s([s.checksum, s.index_checksum, s.last_timestamp, flags]);
         });
         out.put_list(&self.offsets, |out, entry| {
-            out.put_u64s([entry.kind.code().into(), entry.id.into(), entry.offset]);
+            out.put_u64s([entry.stored_kind().into(), entry.id.into(), entry.offset]);
         });
-        if hides_messages {
-            out.put_u64s([visible_start]);
+        if version != FIRST_VERSION {
+            out.put_u64s([if hides_messages { visible_start } else { 0 }]);
         }
         out.finish()
     }
@@ -207,7 +215,7 @@ impl PublishedManifest {
     /// # Errors
     /// It is damaged, another partition's or of a newer version.
     pub fn decode(object: &[u8], incarnation: u64) -> Result<Self, ObjectError> {
-        decode_versioned_record(object, MAGIC, VISIBLE_START_VERSION, |reader, version| {
+        decode_versioned_record(object, MAGIC, NAMED_CONSUMERS_VERSION, |reader, version| {
             let [found, generation, sequence, flags, start, last_timestamp] =
                 read_u64s(reader, "header")?;
             check_range(found, incarnation, incarnation, "incarnation")?;
@@ -234,16 +242,18 @@ impl PublishedManifest {
                     time_goes_back: flags & FLAG_NON_MONOTONIC_TIMESTAMPS != 0,
                 })
             })?;
-            let mut next = 0;
+            let allows_names = version >= NAMED_CONSUMERS_VERSION;
+            let highest_kind = if allows_names { u32::MAX.into() } else { 2 };
+            let mut previous = None;
             let offsets = read_list(reader, "offsets", |reader| {
-                let [kind, consumer, offset] = read_u64s(reader, "offset")?;
-                let (code, id) = (check_range(kind, 1, 2, "kind")?, checked_id(consumer, "id")?);
-                next = check_range(code << 32 | consumer, next, u64::MAX, "id")? + 1;
-                let kind = match code == u64::from(ConsumerKind::Consumer.code()) {
-                    true => ConsumerKind::Consumer,
-                    false => ConsumerKind::ConsumerGroup,
-                };
-                Ok(OffsetEntry { kind, id, offset })
+                let [kind, id, offset] = read_u64s(reader, "offset")?;
+                let kind = check_range(kind, 1, highest_kind, "kind")? as u32;
+                let entry = OffsetEntry::from_stored(kind, checked_id(id, "id")?, offset, true)
+                    .expect("the kind is in range");
+                let key = Some(entry.sort_key());
+                let ascends = std::mem::replace(&mut previous, key) < key;
+                check_range(ascends.into(), 1, 1, "id")?;
+                Ok(entry)
             })?;
             check_range(offsets.len() as u64, 0, OFFSET_ENTRIES_MAX as u64, "offsets")?;
             let manifest = RemoteManifest {
@@ -258,10 +268,10 @@ impl PublishedManifest {
             };
             let visible_start = match version {
                 FIRST_VERSION => 0,
-                _ => {
-                    let found = reader.read_u64("visible_start")?;
-                    check_range(found, start + 1, manifest.end(), "visible_start")?
-                }
+                _ => match reader.read_u64("visible_start")? {
+                    0 if allows_names => 0,
+                    found => check_range(found, start + 1, manifest.end(), "visible_start")?,
+                },
             };
             Ok(PublishedManifest { manifest, visible_start })
         })

@@ -356,6 +356,13 @@ impl Disk for RealDisk {
         found.await.unwrap_or_else(|_| vec![Lookup::Unknown; count])
     }
 
+    async fn free_fraction(&self, dir: &Path) -> Option<f64> {
+        let path = dir.to_path_buf();
+        let threads = self.io.volumes.file_threads_for(dir);
+        let disk = threads.run(move || rustix::fs::statvfs(path)).await.ok()?.ok()?;
+        (disk.f_blocks > 0).then(|| disk.f_bavail as f64 / disk.f_blocks as f64)
+    }
+
     async fn create_dir(&self, dir: &Path) -> Result<(), IoError> {
         self.run_on_file_thread(IoOp::CreateDir, dir, fileops::create_dir).await
     }

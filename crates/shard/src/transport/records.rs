@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use corelog_format::{
     BATCH_HEADER_LEN, Batch, BatchHeader, FormatError, FormatErrorKind, UnverifiedBatch,
 };
-use corelog_storage::{Piece, Polled};
+use corelog_storage::{Piece, Polled, ProvisionalCommit};
 
 pub use messages::{Messages, Record};
 
@@ -48,6 +48,7 @@ pub struct Records {
     first_offset: Option<u64>,
     next_offset: u64,
     partition_end_offset: u64,
+    commit: Option<ProvisionalCommit>,
 }
 
 impl Records {
@@ -70,6 +71,7 @@ impl Records {
             first_offset: polled.first_offset,
             next_offset: polled.next_offset,
             partition_end_offset: polled.end_offset,
+            commit: polled.commit,
         }
     }
 
@@ -111,6 +113,12 @@ impl Records {
         self.partition_end_offset.saturating_sub(self.next_offset)
     }
 
+    /// Takes the poll's provisional commit, if it made one. Otherwise that commit is undone when
+    /// the records are dropped.
+    pub fn take_provisional_commit(&mut self) -> Option<ProvisionalCommit> {
+        self.commit.take()
+    }
+
     /// The messages in offset order. They share the buffers of these records; only a message that
     /// straddles two slices is copied.
     pub fn iter(&self) -> Messages {
@@ -141,7 +149,7 @@ impl Records {
         let mut all = BytesMut::with_capacity(self.total_bytes);
         self.slices.iter().for_each(|slice| all.extend_from_slice(slice));
         let slices = if all.is_empty() { Vec::new() } else { vec![all.freeze()] };
-        Records { slices, ..*self }
+        Records { slices, commit: self.commit.clone(), ..*self }
     }
 }
 

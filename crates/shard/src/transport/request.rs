@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 
 use corelog_storage::{
     Ack, AdmittedBatch, Answer, Appended, ConsumerKey, Cut, Figures, JournalConfig, LogBounds,
-    LogConfig, OpenReport, Place, Policy, PollQuery, Recovered, Replay, Retention, Snapshot,
+    LogConfig, OpenReport, Place, Policy, PollQuery, Recovered, Replay, Retention, Run, Snapshot,
     Trimmed, Watermarks,
 };
 
@@ -35,6 +35,8 @@ pub(crate) enum Request {
     /// Runs recovery on a poisoned partition, so that it accepts appends again.
     Reopen {
         partition: PartitionId,
+        /// Whether the program has not requested this, and so may not know of the fault.
+        is_automatic: bool,
         reply: ReplySender<OpenReport, ControlError>,
     },
     Stats {
@@ -136,6 +138,9 @@ pub(crate) enum PartitionOp {
         up_to_offset: u64,
         reply: ReplySender<Trimmed, ControlError>,
     },
+    BoundsAfterAppends {
+        reply: ReplySender<LogBounds, ControlError>,
+    },
     /// Raises the start offset, below which messages are hidden and then deleted.
     SetStartOffset {
         start: u64,
@@ -199,6 +204,8 @@ pub struct Follow {
     /// The id of the next consumer group. Lower ids that are not in `groups` were deleted
     /// permanently.
     pub next_group: u32,
+    /// The groups' names, and where they hold retention before their first commit.
+    pub group_settings: Arc<[corelog_storage::GroupSettings]>,
 }
 
 /// A request to open a partition.
@@ -275,6 +282,10 @@ impl PartitionOp {
     pub(crate) fn refuse(self, why: Unavailable) -> Option<AdmittedBatch> {
         match self {
             PartitionOp::Append { batch, reply, .. } => {
+                // A batch that found the mailbox full is sent again, before the later ones.
+                if let Some(run) = batch.run().filter(|_| !matches!(why, Unavailable::Busy)) {
+                    run.fail(&corelog_storage::AppendError::Closed);
+                }
                 reply.send(Err(why.into()));
                 return Some(batch);
             }
@@ -292,6 +303,7 @@ impl PartitionOp {
             PartitionOp::SetStartOffset { reply, .. }
             | PartitionOp::StoreStartOffset { reply, .. }
             | PartitionOp::SetVisibleEndOffset { reply, .. }
+            | PartitionOp::BoundsAfterAppends { reply }
             | PartitionOp::ApplyLogChange { reply, .. }
             | PartitionOp::SetRepairSource { reply, .. } => reply.send(Err(why.into())),
             PartitionOp::Snapshot { reply } => reply.send(Err(why.into())),
@@ -309,12 +321,17 @@ pub(crate) struct AppendReply {
     pub(crate) ack: Ack,
     /// `Some` if the append is sampled for timing.
     pub(crate) timer: Option<RequestTimer>,
+    /// The batch's run, which a failure after the batch was stamped also ends.
+    pub(crate) run: Option<Run>,
 }
 
 impl Answer for AppendReply {
     fn answer(self, result: Result<Appended, corelog_storage::AppendError>) {
         if let (Some(timer), true) = (self.timer, result.is_ok()) {
             timer.report_latency(Took::Append(self.ack));
+        }
+        if let (Some(run), Err(error)) = (&self.run, &result) {
+            run.fail(error);
         }
         self.reply.send(result.map_err(AppendError::from));
     }

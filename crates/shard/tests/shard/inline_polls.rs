@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use corelog_format::ConsumerKind;
 use corelog_io::sim::{Sim, SimPlatform};
 use corelog_io::{Clock, Platform};
 use corelog_shard::{ClientLimits, CopyOut, ShardContext, ShardLimits, Shards};
@@ -14,7 +13,7 @@ use corelog_storage::{Ack, ConsumerKey, From, PollQuery};
 
 use crate::common::*;
 
-const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
+const CONSUMER: ConsumerKey = ConsumerKey::numbered(1);
 
 /// Runs `test` on a shard with the messages 0 to 9 in memory.
 fn run_with_shard_context(test: impl AsyncFnOnce(ShardContext<SimPlatform, CopyOut>)) {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::common::*;
 use bytes::Bytes;
-use corelog_format::{BatchBuilder, ConsumerKind, Message};
+use corelog_format::{BatchBuilder, Message};
 use corelog_io::Clock;
 use corelog_io::sim::Sim;
 use corelog_shard::{Client, ClientLimits, Follow, Shards};
@@ -147,9 +147,10 @@ fn messages_that_a_consumer_group_has_not_read_are_retained_until_the_group_is_d
     sim.run(async {
         let (shards, client) = setup_with_sealed_segments(&sim).await;
         let rule = Retention { expiry: Some(Duration::from_secs(1)), sealed_bytes: None };
-        let reader = ConsumerKey { kind: ConsumerKind::ConsumerGroup, id: 0 };
+        let reader = ConsumerKey::group(0);
         client.store_offset(id(0), reader, 20, Ack::Durable).await.unwrap();
-        let follow = Follow { retention: rule, groups: [0].into(), next_group: 1 };
+        let follow =
+            Follow { retention: rule, groups: [0].into(), next_group: 1, ..Follow::default() };
         shards.follow(id(0), follow.clone()).unwrap();
         sim.clock().sleep(4 * RULE_TAKES_EFFECT_WITHIN).await;
         let held = start_offset(&client).await;
@@ -174,7 +175,7 @@ fn a_shard_counts_a_partition_as_waiting_for_as_long_as_the_cause_lasts() {
             }
         };
         let rule = Retention { expiry: Some(Duration::from_secs(1)), sealed_bytes: None };
-        let reader = ConsumerKey { kind: ConsumerKind::Consumer, id: 0 };
+        let reader = ConsumerKey::numbered(0);
         client.store_offset(id(0), reader, 20, Ack::Durable).await.unwrap();
         let snapshot = client.snapshot(id(0)).await.unwrap();
         set_retention(&shards, 0, rule);

@@ -21,7 +21,7 @@ use crate::world::World;
 /// consumer groups.
 pub(crate) fn consumer_key(number: usize) -> ConsumerKey {
     let kind = [ConsumerKind::Consumer, ConsumerKind::ConsumerGroup][number % 2];
-    ConsumerKey { kind, id: number as u32 }
+    ConsumerKey { kind, id: number as u32, name_hash: 0 }
 }
 
 /// Consumes until the process winds down.

@@ -152,7 +152,7 @@ async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
     set_deletion_pending(true);
     // A group id below `next_group` that is not in `groups` would count as permanently deleted. The
     // simulator reuses group ids, so it passes 0.
-    let follow = Follow { retention: params.retention, groups: kept.into(), next_group: 0 };
+    let follow = Follow { retention: params.retention, groups: kept.into(), ..Follow::default() };
     let was_sent = handle.try_send_topic_settings(&follow);
     world.log_event(&format!("p{partition} follows {follow:?}: {was_sent}"));
     if was_sent && !matches!(handle, PartitionHandle::Shardless(_)) && !params.retention.keeps_all()

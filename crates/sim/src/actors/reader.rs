@@ -225,17 +225,20 @@ impl AutoCommit {
         match outcome {
             PollOutcome::Ok(response) if response.messages > 0 => {
                 world.record_coverage(Probe::AutoCommitted);
-                // The commit may have been refused because of the consumer limit. That is possible
-                // even if the limit is not reached now, since another consumer may have stored an
-                // offset and deleted it again during the poll.
-                let too_many = world.params.partition(partition).consumers
-                    > world.params.limits.consumers
-                    && (is_full || oracle.offset_update_attempts() != attempts_before);
-                let may_fail = too_many
-                    || is_interrupted
-                    || world.injected_faults.borrow().has_errors_or_shortages();
+                let may_fail =
+                    is_interrupted || world.injected_faults.borrow().has_errors_or_shortages();
                 let (last, now_us) = (response.next_offset - 1, crate::engine::now_us(world));
                 oracle.record_auto_commit(consumer, number, last, may_fail, now_us);
+            }
+            // The limit need not be reached now, since another consumer may have stored an offset
+            // and deleted it again during the poll.
+            PollOutcome::TooManyConsumers
+                if world.params.partition(partition).consumers <= world.params.limits.consumers
+                    || (!is_full && oracle.offset_update_attempts() == attempts_before) =>
+            {
+                drop(oracle);
+                world
+                    .fail(format!("partition {partition}: {consumer} was refused below the limit"));
             }
             PollOutcome::Closed | PollOutcome::Unopened(_) | PollOutcome::Bug(_) => {}
             _ => oracle.record_offset_update_refusal(consumer, number),
@@ -362,6 +365,8 @@ fn check_poll_error(
     let injected_faults = world.injected_faults.borrow();
     let is_valid = match outcome {
         PollOutcome::Ok(_) | PollOutcome::Closed | PollOutcome::Busy => true,
+        // `AutoCommit::record_outcome` has checked the number of consumers.
+        PollOutcome::TooManyConsumers => true,
         PollOutcome::Io(cause) | PollOutcome::Unopened(cause) => {
             world.record_coverage(Probe::ReadError);
             injected_faults.explains_error(*cause)

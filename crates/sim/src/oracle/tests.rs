@@ -287,7 +287,7 @@ fn a_poll_may_report_damage_that_a_concurrent_trim_deletes() {
 }
 
 fn consumer_key(id: u32) -> ConsumerKey {
-    ConsumerKey { kind: corelog_format::ConsumerKind::Consumer, id }
+    ConsumerKey::numbered(id)
 }
 
 #[test]

@@ -212,7 +212,7 @@ async fn import_iggy_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<LoadedOffs
             let (path, max) = (dir.join(&name), OFFSET_RECORD_LEN as u64);
             let bytes = boxed(read_file(disk, &path, max, OnUnreadable::CountAsDamage)).await?;
             if let Ok(OffsetRecord { offset }) = OffsetRecord::decode(&bytes) {
-                entries.push(OffsetEntry { kind, id, offset });
+                entries.push(OffsetEntry { kind, id, name_hash: 0, offset });
             }
         }
     }

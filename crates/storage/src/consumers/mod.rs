@@ -10,8 +10,8 @@
 //! new messages would get offsets that count as consumed. If the offsets cannot be read at startup,
 //! appends are refused until a retry succeeds (see `reread`).
 
-mod error;
 mod file;
+mod lookup;
 mod reread;
 mod store;
 
@@ -21,16 +21,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use corelog_format::{ConsumerKind, OffsetEntry};
-use corelog_io::IoError;
 
+use crate::consumer_group::GroupSettings;
 use crate::consumer_key::ConsumerKey;
 use crate::signal::{Promise, Signal};
 
-pub use error::OffsetError;
+pub use crate::offset_error::OffsetError;
 pub(crate) use file::{CONSUMERS_FILE, INCOMPLETE_OFFSETS_MARKER};
 pub(crate) use file::{
     LoadedOffsets, OffsetFilePresence, OffsetsFileState, OffsetsLoad, load_offsets,
 };
+use lookup::UndoableCommit;
 use reread::OffsetsReadFailure;
 pub(crate) use reread::RereadsOffsets;
 pub(crate) use store::{PartitionWithOffsets, StoresOffsets};
@@ -62,7 +63,10 @@ pub(crate) struct ConsumerOffsets {
 
 #[derive(Default)]
 struct OffsetsState {
+    /// An id has either one key without a name, or only keys with names.
     offsets: BTreeMap<ConsumerKey, u64>,
+    /// The offsets whose last change was a provisional commit.
+    undoable_commits: BTreeMap<ConsumerKey, UndoableCommit>,
     /// The state of the offsets file. [`store::OffsetWriter`] moves it out while it writes, and
     /// puts it back afterwards.
     file: OffsetsFileState,
@@ -114,19 +118,39 @@ impl ConsumerOffsets {
         )
     }
 
-    /// The lowest current offset. Messages above it must not be deleted. Returns 0 while the
-    /// offsets are unreadable.
-    pub(crate) fn lowest_offset(&self) -> Option<u64> {
+    /// The first offset that some consumer or group of `partition` still needs. Returns 0 while the
+    /// offsets are unreadable, and `u64::MAX` if nothing holds retention.
+    pub(crate) fn first_needed_offset(&self, partition: u32) -> u64 {
         let state = self.state.borrow();
-        match state.read_failure {
-            Some(_) => Some(0),
-            None => state.offsets.values().copied().min(),
+        if state.read_failure.is_some() {
+            return 0;
         }
+        let lowest = state.retention_holders(partition).map(|(_, offset)| offset).min();
+        lowest.map_or(u64::MAX, offset_after)
+    }
+
+    /// The first offset that would be needed after a crash, by the offsets that are durable.
+    pub(crate) fn first_needed_offset_after_crash(&self) -> u64 {
+        self.state
+            .borrow()
+            .lowest_durable_offset
+            .map_or(u64::MAX, |lowest| lowest.saturating_add(1))
+    }
+
+    /// Each consumer and group that holds retention in `partition`, with the last offset that it no
+    /// longer needs, if any.
+    pub(crate) fn retention_holders(&self, partition: u32) -> Vec<(ConsumerKey, Option<u64>)> {
+        self.state.borrow().retention_holders(partition).collect()
     }
 
     /// The stored offsets, in the order of their file.
     pub(crate) fn entries(&self) -> Vec<OffsetEntry> {
-        let entry = |(ConsumerKey { kind, id }, offset)| OffsetEntry { kind, id, offset };
+        let entry = |(ConsumerKey { kind, id, name_hash }, offset)| OffsetEntry {
+            kind,
+            id,
+            name_hash,
+            offset,
+        };
         self.stored_offsets().into_iter().map(entry).collect()
     }
 
@@ -140,28 +164,37 @@ impl ConsumerOffsets {
         keys.filter(|key| key.kind == ConsumerKind::ConsumerGroup).map(|key| key.id).collect()
     }
 
-    /// The lowest offset that is current now, or that would be recovered after a crash.
-    pub(crate) fn lowest_current_or_durable_offset(&self) -> Option<u64> {
-        let stored = self.state.borrow().lowest_durable_offset;
-        [self.lowest_offset(), stored].into_iter().flatten().min()
+    /// The name of `key`, if it is a group's.
+    pub(crate) fn group_name(&self, key: ConsumerKey) -> Option<Arc<str>> {
+        let state = self.state.borrow();
+        let group = state.groups.settings.iter().find(|it| ConsumerKey::group(it.id) == key)?;
+        Some(Arc::clone(&group.name))
     }
 
-    pub(crate) fn offset_even_if_closed(
-        &self,
-        key: ConsumerKey,
-    ) -> Result<Option<u64>, Arc<IoError>> {
-        self.read_error().map_or_else(|| Ok(self.state.borrow().offsets.get(&key).copied()), Err)
+    pub(crate) fn set_group_settings(&self, settings: &Arc<[GroupSettings]>) {
+        self.state.borrow_mut().groups.settings = Arc::clone(settings);
     }
+
+    /// Copies the knowledge of the topic's groups from the instance that this one replaces.
+    pub(crate) fn inherit_groups(&self, old: &ConsumerOffsets) {
+        self.state.borrow_mut().groups = old.state.borrow().groups.clone();
+    }
+}
+
+/// The offset of the message after `last`, or 0.
+pub(crate) fn offset_after(last: Option<u64>) -> u64 {
+    last.map_or(0, |last| last.saturating_add(1))
 }
 
 /// The consumer groups of the partition's topic, as far as the partition knows them. Group ids are
 /// never reused.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct KnownGroups {
     /// The ids of the existing groups; `None` until they are reported to the partition.
     existing_ids: Option<Arc<[u32]>>,
     /// Groups with this id or a higher one may exist without having been reported yet.
     next_id: u32,
+    settings: Arc<[GroupSettings]>,
 }
 
 impl KnownGroups {
@@ -206,13 +239,13 @@ impl OffsetsState {
             }
         };
         self.offsets.clear();
-        for OffsetEntry { kind, id, offset } in entries {
+        for entry in entries {
             // An empty log has no messages that could have been consumed, so its offsets are
             // dropped.
             if let Some(last) = self.log_end_offset_at_open.checked_sub(1) {
-                self.offsets.insert(ConsumerKey { kind, id }, offset.min(last));
+                self.offsets.insert(ConsumerKey::from(&entry), entry.offset.min(last));
             }
-            must_store |= offset >= self.log_end_offset_at_open;
+            must_store |= entry.offset >= self.log_end_offset_at_open;
         }
         self.last_change_sequence =
             self.last_durable_sequence + u64::from(must_store || !is_known_durable);
@@ -227,6 +260,7 @@ impl OffsetsState {
         let before = self.offsets.len();
         self.offsets
             .retain(|key, _| key.kind == ConsumerKind::Consumer || existing_ids.contains(&key.id));
+        self.undoable_commits.retain(|key, _| self.offsets.contains_key(key));
         let is_changed = self.offsets.len() < before;
         self.last_change_sequence += u64::from(is_changed);
         is_changed
@@ -234,17 +268,17 @@ impl OffsetsState {
 }
 
 impl ConsumerOffsets {
-    /// The stored offset of `key`. Fails if the offsets are unreadable or the partition is closed.
-    pub(crate) fn offset(&self, key: ConsumerKey) -> Result<Option<u64>, OffsetError> {
-        let state = self.state.borrow();
-        state.check_usable()?;
-        Ok(state.offsets.get(&key).copied())
+    /// Fails if the offsets are unreadable or the partition is closed.
+    pub(crate) fn check_usable(&self) -> Result<(), OffsetError> {
+        self.state.borrow().check_usable()
     }
 
     /// Removes the stored offset of `key`, and returns the sequence number of the change.
     pub(crate) fn remove(&self, key: ConsumerKey) -> Result<u64, OffsetError> {
         let mut state = self.state.borrow_mut();
         state.check_usable()?;
+        let key = state.resolve(key);
+        state.undoable_commits.remove(&key);
         state.offsets.remove(&key).ok_or(OffsetError::NothingStored)?;
         state.last_change_sequence += 1;
         Ok(state.last_change_sequence)
@@ -253,7 +287,8 @@ impl ConsumerOffsets {
     /// Removes the offsets of the groups that are not in `existing_ids`.
     pub(crate) fn retain_groups(&self, existing_ids: &Arc<[u32]>, next_id: u32) -> OffsetsChange {
         let mut state = self.state.borrow_mut();
-        state.groups = KnownGroups { existing_ids: Some(Arc::clone(existing_ids)), next_id };
+        state.groups.existing_ids = Some(Arc::clone(existing_ids));
+        state.groups.next_id = next_id;
         // If the offsets are unreadable now, they are filtered once they have been read.
         match state.check_usable().is_ok() && state.remove_deleted_groups_if_any() {
             true => OffsetsChange::Changed,

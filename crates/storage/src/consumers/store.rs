@@ -1,7 +1,9 @@
 //! Writes changed offsets to their file. One task writes at a time, and each write covers all
 //! changes so far.
 
+use std::ops::RangeInclusive;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_format::{ConsumerKind, OffsetEntry, OffsetTable};
@@ -9,6 +11,7 @@ use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, Platform};
 
 use super::file::{OnUnreadable, read_offsets_file};
+use super::lookup::UndoableCommit;
 use super::{
     ConsumerOffsets, INCOMPLETE_OFFSETS_MARKER, OffsetError, OffsetsFileState, OffsetsState,
 };
@@ -16,6 +19,7 @@ use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::consumer_key::ConsumerKey;
 use crate::dir::PartitionDir;
+use crate::provisional_commit::ProvisionalCommit;
 use crate::signal::{Promise, wait_for_either};
 
 /// An offset change that no request waits for becomes durable within this time.
@@ -44,17 +48,51 @@ pub(crate) trait PartitionWithOffsets: Sized + 'static {
 
 /// Changes offsets and writes them to their file, on behalf of an [`PartitionWithOffsets`].
 pub(crate) trait StoresOffsets: PartitionWithOffsets {
-    /// Commits an offset for a poll with auto-commit. It never lowers the offset, and does not wait
-    /// for durability.
-    fn auto_commit_offset(self: &Rc<Self>, key: ConsumerKey, offset: u64) {
-        let before = self.consumer_offsets().offset_even_if_closed(key);
-        if before.is_ok_and(|before| before.is_none_or(|before| before < offset)) {
-            // This fails if there are too many consumers or the log is closing. The next poll then
-            // starts at the old offset again.
-            if self.set_offset_in_memory(key, offset).is_ok() {
-                self.store_offsets_soon();
-            }
+    /// The stored offset of `key`, also if the partition is closed.
+    fn stored_offset(self: &Rc<Self>, key: ConsumerKey) -> Result<Option<u64>, Arc<IoError>> {
+        if let Some(error) = self.consumer_offsets().read_error() {
+            return Err(error);
         }
+        Ok(update_and_store(self, |state| {
+            let key = state.resolve(key);
+            state.offsets.get(&key).copied()
+        }))
+    }
+
+    /// Every consumer and group with its stored offset.
+    fn all_stored_offsets(self: &Rc<Self>) -> Vec<(ConsumerKey, u64)> {
+        update_and_store(self, OffsetsState::settle_commits);
+        self.consumer_offsets().stored_offsets()
+    }
+
+    /// Stores `offset` unless a higher one is stored, and does not wait for durability.
+    fn raise_offset(self: &Rc<Self>, key: ConsumerKey, offset: u64) -> Result<(), OffsetError> {
+        if self.stored_offset(key).map_err(OffsetError::Unreadable)? < Some(offset) {
+            self.set_offset_in_memory(key, offset)?;
+            self.store_offsets_soon();
+        }
+        Ok(())
+    }
+
+    /// Like [`StoresOffsets::raise_offset`] to the last of the `polled` messages, but undoably.
+    /// Returns `None` if the offset is that high already.
+    fn raise_offset_provisionally(
+        self: &Rc<Self>,
+        key: ConsumerKey,
+        polled: RangeInclusive<u64>,
+    ) -> Result<Option<ProvisionalCommit>, OffsetError> {
+        let previous = self.stored_offset(key).map_err(OffsetError::Unreadable)?;
+        if previous >= Some(*polled.end()) {
+            return Ok(None);
+        }
+        self.raise_offset(key, *polled.end())?;
+        let commit = ProvisionalCommit::default();
+        // A consumer without an offset returns to the first of these messages, not of the log.
+        let previous = previous.or(polled.start().checked_sub(1));
+        let mut state = self.consumer_offsets().state.borrow_mut();
+        let key = state.resolve(key);
+        state.undoable_commits.insert(key, UndoableCommit { commit: commit.clone(), previous });
+        Ok(Some(commit))
     }
 
     /// Requests a write even if no offset has changed, so that the write removes the marker
@@ -73,6 +111,7 @@ pub(crate) trait StoresOffsets: PartitionWithOffsets {
         if offset >= end {
             return Err(OffsetError::OutOfRange { offset, last: end.checked_sub(1) });
         }
+        let key = state.resolve(key);
         if !state.offsets.contains_key(&key) {
             if key.kind == ConsumerKind::ConsumerGroup && state.groups.is_deleted(key.id) {
                 return Err(OffsetError::GroupIsGone { id: key.id });
@@ -82,6 +121,7 @@ pub(crate) trait StoresOffsets: PartitionWithOffsets {
             }
         }
         state.offsets.insert(key, offset);
+        state.undoable_commits.remove(&key);
         state.last_change_sequence += 1;
         Ok(state.last_change_sequence)
     }
@@ -185,6 +225,7 @@ pub(crate) trait StoresOffsets: PartitionWithOffsets {
     /// Refuses further changes and stores the remaining ones, because the partition is closing.
     async fn close_offsets(self: &Rc<Self>) -> Result<(), IoError> {
         let ConsumerOffsets { state, store_requested, writer_finished } = self.consumer_offsets();
+        state.borrow_mut().settle_commits();
         state.borrow_mut().is_closed = true;
         while state.borrow().has_writer_task {
             let writer_finished = writer_finished.wait();
@@ -197,6 +238,20 @@ pub(crate) trait StoresOffsets: PartitionWithOffsets {
 }
 
 impl<O: PartitionWithOffsets> StoresOffsets for O {}
+
+/// Runs `update`, and schedules a write if it has changed an offset.
+fn update_and_store<T>(
+    owner: &Rc<impl PartitionWithOffsets>,
+    update: impl FnOnce(&mut OffsetsState) -> T,
+) -> T {
+    let state = &owner.consumer_offsets().state;
+    let before = state.borrow().last_change_sequence;
+    let result = update(&mut state.borrow_mut());
+    if state.borrow().last_change_sequence != before {
+        owner.store_offsets_soon();
+    }
+    result
+}
 
 impl ConsumerOffsets {
     /// Requests an immediate write of the offsets. The future completes when `change` is durable,

@@ -6,7 +6,7 @@ use corelog_format::FormatErrorKind;
 use corelog_io::IoOp;
 
 use super::*;
-use crate::consumers::OffsetError;
+use crate::consumer_key::ConsumerKey;
 
 const PATH: &str = "/data/streams/1/topics/2/partitions/3/00000000000000000042.log";
 
@@ -33,6 +33,7 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
     // list below.
     let _exhaustive = |error: &AppendError| match error {
         AppendError::StorageFull(_)
+        | AppendError::HeldAboveLimit(_)
         | AppendError::NoSegment(_)
         | AppendError::NoFile(_)
         | AppendError::Offsets(_)
@@ -47,7 +48,9 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         | AppendError::WrongOffset { .. }
         | AppendError::WrongTimestamp { .. } => {}
     };
+    let holder = HoldingConsumer { consumer: ConsumerKey::group(3), name: Some("billing".into()) };
     vec![
+        (AppendError::HeldAboveLimit(Arc::new(holder)), &["\"billing\" (group 3)"]),
         (AppendError::StorageFull(Arc::new(io_error())), IO_ERROR_SUBSTRINGS),
         (AppendError::NoSegment(Arc::new(io_error())), IO_ERROR_SUBSTRINGS),
         (AppendError::NoFile(Arc::new(io_error())), IO_ERROR_SUBSTRINGS),
@@ -71,6 +74,7 @@ fn poll_errors() -> Vec<(PollError, &'static [&'static str])> {
         | PollError::Unreadable { .. }
         | PollError::Io(_)
         | PollError::Offsets(_)
+        | PollError::Commit(_)
         | PollError::BatchTooLong(_)
         | PollError::Fetching
         | PollError::Closed => {}
@@ -90,6 +94,7 @@ fn poll_errors() -> Vec<(PollError, &'static [&'static str])> {
     vec![
         (corrupt(Some(77)), location),
         (corrupt(None), location),
+        (PollError::Commit(OffsetError::TooMany { max: 7 }), &["7 consumers"]),
         (PollError::BatchTooLong(9), &["9 bytes"]),
         (unreadable(Some(77)), &[PATH, "byte 8192", "byte 4711", "offset 77"]),
         (unreadable(None), &[PATH, "byte 8192", "byte 4711", "nothing"]),

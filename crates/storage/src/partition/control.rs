@@ -103,8 +103,9 @@ impl<P: Platform, A: Answer> PartitionControl for Inner<P, A> {
 
     fn restore_consumer_offsets(self: Rc<Self>, entries: &[OffsetEntry]) {
         let last = self.view.visible_end().saturating_sub(1);
-        for &OffsetEntry { kind, id, offset } in entries {
-            self.auto_commit_offset(ConsumerKey { kind, id }, offset.min(last));
+        for entry in entries {
+            // An offset that is refused, such as that of a deleted group, is not restored.
+            let _ = self.raise_offset(ConsumerKey::from(entry), entry.offset.min(last));
         }
         if self.consumer_offsets.read_error().is_none()
             && self.files.awaits_consumer_offset_restore.replace(false)

@@ -8,6 +8,7 @@ use corelog_io::Platform;
 use super::{Inner, Partition};
 use crate::batch::{Ack, Answer};
 use crate::condition::Condition;
+use crate::consumer_group::GroupSettings;
 use crate::consumer_key::ConsumerKey;
 use crate::consumers::{
     ConsumerOffsets, OffsetError, OffsetsChange, PartitionWithOffsets, StoresOffsets,
@@ -17,17 +18,18 @@ use crate::dir::PartitionDir;
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// Returns every consumer and group with its stored offset.
     pub fn consumer_offsets(&self) -> Vec<(ConsumerKey, u64)> {
-        self.inner.consumer_offsets.stored_offsets()
+        self.inner.all_stored_offsets()
     }
 
     /// Like [`Partition::consumer_offsets`], but fails if the offsets file could not be read.
     pub fn known_consumer_offsets(&self) -> Result<Vec<(ConsumerKey, u64)>, OffsetError> {
-        self.consumer_offset(ConsumerKey::group(0)).map(|_| self.consumer_offsets())
+        self.inner.consumer_offsets.check_usable().map(|()| self.consumer_offsets())
     }
 
     /// Returns the offset stored for a consumer or group, or `None` if there is none.
     pub fn consumer_offset(&self, consumer: ConsumerKey) -> Result<Option<u64>, OffsetError> {
-        self.inner.consumer_offsets.offset(consumer)
+        self.inner.consumer_offsets.check_usable()?;
+        self.inner.stored_offset(consumer).map_err(OffsetError::Unreadable)
     }
 
     /// Stores `offset`, the offset of the last message that `consumer` has processed. It may be
@@ -63,6 +65,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     ) -> impl Future<Output = Result<(), OffsetError>> + use<P, A> {
         let changed = self.inner.consumer_offsets.remove(consumer);
         self.inner.acknowledge_offset_change(changed, ack)
+    }
+
+    /// Sets the names of the topic's groups, and where they hold retention before they commit.
+    pub fn set_group_settings(&self, groups: &Arc<[GroupSettings]>) {
+        self.inner.consumer_offsets.set_group_settings(groups);
+        self.inner.reset_append_refusal();
     }
 
     /// Deletes the offsets of the consumer groups that are not in `existing_ids`. Group ids below

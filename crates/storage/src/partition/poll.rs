@@ -19,7 +19,7 @@ use super::{Inner, Partition};
 use crate::appender::Appender;
 use crate::batch::Answer;
 use crate::condition::{Condition, Operation};
-use crate::consumers::StoresOffsets;
+use crate::consumers::{OffsetError, StoresOffsets};
 use crate::error::{PollError, SEGMENT_ENDED_EARLY};
 use crate::notice::Notice;
 use crate::read::{self, From, LogExtent, PollQuery, Polled, ReaderKind, Served, WriterView};
@@ -63,9 +63,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             true => self.inner.poll_once(reader, query).await,
             false => boxed(self.inner.long_poll(reader, query)).await,
         };
+        let polled =
+            polled.and_then(|polled| self.commit_offset_and_update_counters(query, polled));
         match &polled {
-            Ok(polled) => self.commit_offset_and_update_counters(query, polled),
-            Err(PollError::Fetching | PollError::BatchTooLong(_)) => {}
+            Ok(_) | Err(PollError::Fetching | PollError::BatchTooLong(_)) => {}
             Err(_) => counters.add(|c| &c.poll_errors, 1),
         }
         polled
@@ -90,8 +91,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             resolved,
             ReaderKind::with_batch_size_limit(batch_max),
         )?;
+        let polled = self.commit_offset_and_update_counters(query, polled).ok()?;
         self.inner.view.counters.add(|c| &c.polls, 1);
-        self.commit_offset_and_update_counters(query, &polled);
         Some(polled)
     }
 
@@ -102,22 +103,38 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 
     /// Commits the consumer offset, if the query requests that, and updates the poll counters.
-    fn commit_offset_and_update_counters(&self, query: PollQuery, polled: &Polled<BytesOf<P>>) {
-        if let (Some(consumer), true) = (query.commit, polled.messages > 0) {
-            self.inner.auto_commit_offset(consumer, polled.next_offset - 1);
+    fn commit_offset_and_update_counters(
+        &self,
+        query: PollQuery,
+        mut polled: Polled<BytesOf<P>>,
+    ) -> PollResult<P> {
+        if let (Some(consumer), Some(first)) = (query.commit, polled.first_offset) {
+            let last = polled.next_offset - 1;
+            let committed = match query.is_commit_provisional {
+                true => self.inner.raise_offset_provisionally(consumer, first..=last),
+                false => self.inner.raise_offset(consumer, last).map(|()| None),
+            };
+            polled.commit = committed.map_err(|error| match error {
+                OffsetError::Closed => PollError::Closed,
+                OffsetError::Unreadable(error) => PollError::Offsets(error),
+                error => PollError::Commit(error),
+            })?;
         }
         self.inner.view.counters.add(|c| &c.polled_messages, polled.messages.into());
         self.inner.view.counters.add(|c| &c.polled_bytes, polled.len() as u64);
+        Ok(polled)
     }
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Returns `query` with a `From::Next` start replaced by the offset after the consumer's stored
     /// one.
-    fn resolve_start_from_consumer_offset(&self, query: PollQuery) -> Result<PollQuery, PollError> {
+    fn resolve_start_from_consumer_offset(
+        self: &Rc<Self>,
+        query: PollQuery,
+    ) -> Result<PollQuery, PollError> {
         let From::Next(consumer) = query.from else { return Ok(query) };
-        let stored =
-            self.consumer_offsets.offset_even_if_closed(consumer).map_err(PollError::Offsets)?;
+        let stored = self.stored_offset(consumer).map_err(PollError::Offsets)?;
         let from = stored.map_or(From::First, |stored| From::Offset(stored.saturating_add(1)));
         Ok(PollQuery { from, ..query })
     }

@@ -6,6 +6,8 @@
 //! (`recover/execute/rewrite`), and data that does not verify is truncated. Batches that were
 //! acknowledged as `written` or `durable` are preserved.
 
+use std::sync::Arc;
+
 use corelog_format::Mark;
 use corelog_io::Platform;
 use corelog_io::task::boxed;
@@ -14,7 +16,7 @@ use super::Partition;
 use super::removal_detection::FilesInPlace;
 use crate::batch::Answer;
 use crate::condition::Condition;
-use crate::error::{CloseError, OpenError, ReopenError};
+use crate::error::{CloseError, Fault, OpenError, ReopenError};
 use crate::recover::OpenReport;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
@@ -48,6 +50,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let in_place = self.inner.prove_files_in_place().await;
         let in_place = in_place.map_err(|error| ReopenError::Open(error.into()))?;
         boxed(self.open_new_instance(in_place, Some(synced))).await.map_err(ReopenError::Open)
+    }
+
+    /// The fault of this partition, if a reopen may drop appends that were acknowledged. A replica
+    /// gets those again from its log or its peers.
+    pub fn fault_that_loses_appends(&self) -> Option<Arc<Fault>> {
+        let marks = self.watermarks();
+        let may_lose = self.inner.has_early_acks.get() && !self.inner.shared.has_replicas();
+        self.fault().filter(|_| may_lose && marks.written() < marks.appended())
     }
 
     /// Closes the partition so that its files can be changed and opened again.
@@ -94,6 +104,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             .update(|it| it && (serves_unsynced || inner.is_durable_end_unknown.get()));
         new.update_appender(|appender| appender.inherit_hidden_batches(&inner.appender.borrow()));
         partition.set_policy(inner.policy.get());
+        new.consumer_offsets.inherit_groups(&inner.consumer_offsets);
         new.view.visible_end_limit.set(inner.view.visible_end_limit.get());
         // A stored start is not carried over: recovery has read it, and lowered it if the log was cut.
         new.view.unstored_start.set(inner.view.unstored_start.get());

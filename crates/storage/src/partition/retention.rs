@@ -9,10 +9,12 @@ use std::time::Duration;
 use corelog_io::task::boxed;
 use corelog_io::{Clock, Platform, sort};
 
+use super::append_refusal::AppendRefusal;
 use super::{Partition, SealedSegment, Trimmed, trim};
 use crate::batch::Answer;
 use crate::config::LogConfig;
 use crate::consumer_key::ConsumerKey;
+use crate::consumers::offset_after;
 use crate::coordinator::{Deletion, PlannedStart};
 use crate::error::TrimError;
 use crate::notice::{Notice, Reporting};
@@ -38,6 +40,7 @@ pub(super) struct RetentionBlocker {
     wait: Cell<Option<RetentionWait>>,
     /// The start offset that the last pass requested from the coordinator.
     requested_start_offset: Cell<Option<u64>>,
+    pub(super) append_refusal: AppendRefusal,
 }
 
 /// The oldest segments that a retention pass may delete.
@@ -45,6 +48,8 @@ struct DueSegments {
     segments: Vec<SealedSegment>,
     /// The reason why some of them, or further ones, have to stay.
     wait: Option<RetentionWait>,
+    /// The slowest consumer that keeps local segments from being deleted.
+    local_holder: Option<ConsumerKey>,
 }
 
 /// The oldest segments that hold only expired batches.
@@ -89,11 +94,12 @@ impl UnreadMessages {
 fn retention_hold_by_consumer(
     due: &[SealedSegment],
     consumer: ConsumerKey,
-    offset: u64,
+    offset: Option<u64>,
 ) -> Option<RetentionHold> {
-    let unread = due.iter().filter(|segment| segment.end_offset > offset + 1);
+    let next = offset_after(offset);
+    let unread = due.iter().filter(|segment| segment.end_offset > next);
     let bytes = unread.filter_map(|segment| segment.bytes).sum();
-    (due.last()?.end_offset > offset + 1).then_some(RetentionHold { consumer, offset, bytes })
+    (due.last()?.end_offset > next).then_some(RetentionHold { consumer, offset, bytes })
 }
 
 /// The limits on how long, and how much, a partition retains. The default keeps messages for ever.
@@ -127,8 +133,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 
     /// Deletes the oldest segments that exceed the limits of `rule`, in the same way as
-    /// [`Partition::trim`]. One call deletes up to 16 segments, and no segment with a message above
-    /// the lowest offset that a consumer or group has stored. The partition's [`Policy`] may add a
+    /// [`Partition::trim`]. One call deletes up to 16 segments, and no segment with a message that
+    /// a consumer or group has yet to commit. The partition's [`Policy`] may add a
     /// size limit, or ignore the consumers. Nothing is deleted while the rule, the offsets or the
     /// ownership of the bucket may be outdated.
     ///
@@ -166,6 +172,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (policy, blocker) = (self.inner.policy.get(), &self.inner.retention_blocker);
         let reason = DeletionReason::Retention { keeps_unconsumed: !policy.ignore_consumers };
         let coordinator = self.inner.shared.coordinator();
+        let settings_version = blocker.append_refusal.settings_version();
         let postponed = match self.inner.files.deletion_permit(reason) {
             _ if self.is_retention_rule_outdated() => Some(RetentionWait::CatalogOutdated),
             Err(DeletionDenial::Postponed(why)) if coordinator.is_none() => Some(why),
@@ -178,6 +185,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if postponed.is_some() {
             *wait = postponed;
             blocker.blocking_consumer.set(None);
+            self.inner.reset_append_refusal();
             return Ok(self.empty_trim_result());
         }
         if let (Some(expiry), true) = (rule.expiry, policy.roll_by_age) {
@@ -185,6 +193,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         let due = boxed(self.segments_due_for_deletion(rule, u64::MAX)).await;
         *wait = wait.or(due.wait);
+        // The pass after a seal has an empty `rule`, so it cannot show that nothing is held.
+        if due.local_holder.is_some() || !rule.keeps_all() {
+            boxed(self.inner.update_append_refusal(due.local_holder, settings_version)).await;
+        }
         let Some(coordinator) = coordinator else {
             return self.delete_due_segments(&due.segments, reason).await;
         };
@@ -239,8 +251,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         unread: UnreadMessages,
     ) -> Option<PlannedStart> {
         let spares_unread = unread == UnreadMessages::Spare;
-        let lowest = self.inner.consumer_offsets.lowest_offset().filter(|_| spares_unread);
-        let limit = lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
+        let partition = self.inner.view.location.partition_id;
+        let limit = match unread {
+            UnreadMessages::Spare => self.inner.consumer_offsets.first_needed_offset(partition),
+            UnreadMessages::Delete => u64::MAX,
+        };
         let limit = limit.min(self.inner.view.visible_end_limit.get());
         let offset = due.iter().map(|segment| segment.end_offset).rfind(|end| *end <= limit)?;
         Some(PlannedStart { offset, spares_unread })
@@ -301,8 +316,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 && sealed.get(due).is_some_and(|next| next.last_timestamp > now_us);
             (is_expired_by_wall_clock || is_from_the_future).then_some(RetentionWait::Clock)
         };
+        let first_local = self.inner.view.segments.borrow().first_base_offset();
+        let is_local = sealed[..due].last().is_some_and(|last| last.end_offset > first_local);
+        let local_hold = hold.filter(|_| is_local && !policy.ignore_consumers);
         sealed.truncate(count);
-        DueSegments { segments: sealed, wait }
+        DueSegments { segments: sealed, wait, local_holder: local_hold.map(|it| it.consumer) }
     }
 
     /// Seals the active segment once its first batch has expired, so that a quiet log expires too.
@@ -329,18 +347,22 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
     }
 
+    fn retention_holders(&self) -> Vec<(ConsumerKey, Option<u64>)> {
+        self.inner.consumer_offsets.retention_holders(self.inner.view.location.partition_id)
+    }
+
     /// The slowest consumer, if it has not read all of `due`.
     fn slowest_blocking_consumer(&self, due: &[SealedSegment]) -> Option<RetentionHold> {
         due.last()?;
         let (consumer, offset) =
-            self.consumer_offsets().into_iter().min_by_key(|(_, offset)| *offset)?;
+            self.retention_holders().into_iter().min_by_key(|(_, offset)| *offset)?;
         retention_hold_by_consumer(due, consumer, offset)
     }
 
     /// The consumers that have not read all of the `count` oldest sealed segments, slowest first.
     /// At most 16 are returned.
     pub async fn holders(&self, count: u32) -> Vec<RetentionHold> {
-        let (due, mut offsets) = (self.oldest_segments(count).await, self.consumer_offsets());
+        let (due, mut offsets) = (self.oldest_segments(count).await, self.retention_holders());
         sort::by_key(&mut offsets, |(_, offset)| *offset);
         offsets
             .into_iter()

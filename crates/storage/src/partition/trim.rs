@@ -29,6 +29,7 @@ use crate::consumers::StoresOffsets;
 use crate::dir::manifest::ManifestBounds;
 use crate::error::{AppendError, TrimError};
 use crate::notice::Notice;
+use crate::resources::MetadataWork;
 use crate::signal::Promise;
 use crate::tier::deletion_permit::{DeletionDenial, DeletionPermit, DeletionReason};
 
@@ -56,16 +57,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// [`TrimError::Remove`] the start has advanced, and the next recovery removes the remaining
     /// files.
     pub fn trim(&self, up_to: u64) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
-        self.begin_trim(up_to, self.requested_trim_reason())
-    }
-
-    pub(super) fn requested_trim_reason(&self) -> DeletionReason {
-        // A replica's start is decided by its cluster, so the trim is allowed whatever the state of
-        // the replica's bucket.
-        match self.inner.shared.has_replicas() {
-            true => DeletionReason::TrimAlreadyCommitted,
-            false => DeletionReason::TrimRequested { keeps_unconsumed: false },
-        }
+        self.begin_trim(up_to, self.inner.requested_trim_reason())
     }
 
     /// Starts a trim, which deletes only if it gets a permit for `reason`.
@@ -78,10 +70,23 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let inner = Rc::clone(&self.inner);
         let running = inner.running_trims.begin_task();
         self.inner.spawn(async move {
-            promise.resolve(boxed(trim(&inner, up_to, reason)).await);
+            let trimmed = boxed(trim(&inner, up_to, reason));
+            let trimmed = inner.shared.run_metadata_work(MetadataWork::SegmentDeletion, trimmed);
+            promise.resolve(trimmed.await);
             drop(running);
         });
         async move { done.await.unwrap_or(Err(TrimError::Closed)) }
+    }
+}
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    pub(super) fn requested_trim_reason(&self) -> DeletionReason {
+        // A replica's start is decided by its cluster, so the trim is allowed whatever the state of
+        // the replica's bucket.
+        match self.shared.has_replicas() {
+            true => DeletionReason::TrimAlreadyCommitted,
+            false => DeletionReason::TrimRequested { keeps_unconsumed: false },
+        }
     }
 }
 
@@ -94,14 +99,9 @@ async fn trim<P: Platform, A: Answer>(
         inner.view.status.wait_until_allowed_or_refused(Operation::Trim).await;
     }
     let spares_unread = reason.keeps_unconsumed() && !canary::is_active(Canary::IgnoredBarrier);
-    let read_to = |lowest: Option<u64>| lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
-    if spares_unread
-        && start_offset_after_trim(
-            inner,
-            up_to.min(read_to(inner.consumer_offsets.lowest_offset())),
-        )
-        .is_some()
-    {
+    let offsets = &inner.consumer_offsets;
+    let first_needed = || offsets.first_needed_offset(inner.view.location.partition_id);
+    if spares_unread && start_offset_after_trim(inner, up_to.min(first_needed())).is_some() {
         // The consumer offsets that allow this deletion must be durable first, or a crash could
         // move them back.
         inner.flush_offset_changes().await;
@@ -111,9 +111,10 @@ async fn trim<P: Platform, A: Answer>(
     // A close waits for a trim that holds the manifest lock.
     let manifest = &mut manifest_lock.as_mut().ok_or(TrimError::Closed)?.manifest;
     // A consumer may have stored a lower offset while this task waited for the manifest lock.
-    let up_to = up_to.min(read_to(
-        inner.consumer_offsets.lowest_current_or_durable_offset().filter(|_| spares_unread),
-    ));
+    let up_to = match spares_unread {
+        true => up_to.min(first_needed()).min(offsets.first_needed_offset_after_crash()),
+        false => up_to,
+    };
     let (durable, start) =
         (inner.appender.borrow().durable_end(), inner.appender.borrow().start_offset());
     // Never delete a segment that is not fully durable, even if another segment follows it.

@@ -187,6 +187,7 @@ impl<S: SharedBytes> PollSelection<S> {
             next_offset: self.next_offset,
             end_offset: self.log_end_offset,
             served: Served::FromMemory,
+            commit: None,
         }
     }
 }

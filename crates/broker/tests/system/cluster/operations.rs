@@ -69,8 +69,8 @@ fn a_cluster_from_an_earlier_release_stays_at_feature_level_1_until_it_is_upgrad
     let checkpoint = nodes.path("1/cluster/checkpoint");
     let level = || fs::read(&checkpoint).unwrap()[12];
     assert_eq!(level(), 1);
-    assert!(nodes.run_cluster_command(1, &["upgrade"]).unwrap().contains("Level 2."));
-    until("a checkpoint of level 2", level, |level| *level == 2);
+    assert!(nodes.run_cluster_command(1, &["upgrade"]).unwrap().contains("Level 3."));
+    until("a checkpoint of level 3", level, |level| *level == 3);
     nodes.remove_all_members_except(1);
     assert_eq!(nodes.poll_payload_prefixes(), ["before", "small", "LLLLLLLL", "last"]);
 }

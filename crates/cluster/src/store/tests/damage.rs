@@ -166,14 +166,14 @@ async fn a_checkpoint_with_a_damaged_version_is_repaired_but_a_newer_one_is_neve
     let intact = fs::read(&first).unwrap();
     let body = decode_checkpoint(&intact).unwrap();
     let encode = |version, body: &[u8]| [&checkpoint_header(version, body), body].concat();
-    let newer = encode(3, &[body, b"a later field"].concat());
+    let newer = encode(4, &[body, b"a later field"].concat());
     for paths in [[&first, &second], [&second, &first]] {
         let load = |files: [&[u8]; 2]| {
             paths.iter().zip(files).for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
             let loaded = Checkpoint::load_and_repair_copies(&dir).map(drop);
             (loaded.map_err(|why| why.to_string()), paths.map(|path| fs::read(path).unwrap()))
         };
-        for version in [0, 3, 1 << 31] {
+        for version in [0, 4, 1 << 31] {
             let (loaded, files) = load([&encode(version, body), &intact]);
             assert!(loaded.is_ok() && files == [&intact[..]; 2], "{version}: {loaded:?}");
         }

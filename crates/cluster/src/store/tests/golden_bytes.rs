@@ -34,7 +34,7 @@ use crate::store::wal::WalRecord;
 use crate::{Action, Addresses, Member, Role, Status};
 
 const SAMPLE_LOG_END: PartitionLogEnd = PartitionLogEnd { offset: 310, timestamp: 1 << 50 };
-const SAMPLE_GROUP: Consumer = Consumer { is_group: true, id: 9 };
+const SAMPLE_GROUP: Consumer = Consumer::Group(9);
 
 #[derive(Default)]
 struct GoldenHexLines(String);
@@ -139,6 +139,7 @@ fn add_stored_types(lines: &mut GoldenHexLines) {
                 BTreeMap::from([(SAMPLE_GROUP, 8)]),
             )],
             starts: None,
+            has_level_three: false,
         }),
     );
 }
@@ -231,6 +232,12 @@ fn add_admin_messages(lines: &mut GoldenHexLines) {
     lines.add("step", steps.map(Reply::Admin));
 }
 
+fn add_feature_level_three_types(lines: &mut GoldenHexLines) {
+    lines.add("third", [Command::UpgradeToLevelThree]);
+    lines.add("named", [Consumer::Named { id: 9, name_hash: 3 }]);
+    lines.add("leveled", [RaftCall::SnapshotWithLevel]);
+}
+
 fn add_feature_level_two_types(lines: &mut GoldenHexLines) {
     let starts = vec![(sample_partition(), 200)];
     lines.add("starts", [Command::Upgrade(starts.clone()), Command::Starts(starts)]);
@@ -316,7 +323,7 @@ fn add_feature_level_two_types(lines: &mut GoldenHexLines) {
 
 #[test]
 fn an_unknown_variant_or_version_is_reported_as_from_a_newer_release() {
-    for (version, bytes) in [(1, [99, 0]), (3, [2, 0])] {
+    for (version, bytes) in [(1, [99, 0]), (4, [2, 0])] {
         let error = WalRecord::decode(version, &bytes).map(drop).unwrap_err();
         assert!(error.to_string().contains("newer release"), "{error}");
     }
@@ -335,5 +342,6 @@ fn every_variant_encodes_to_its_golden_bytes() {
     add_raft_messages(&mut lines);
     add_admin_messages(&mut lines);
     add_feature_level_two_types(&mut lines);
+    add_feature_level_three_types(&mut lines);
     assert!(lines.0 == include_str!("bytes.txt"), "the bytes are now:\n{}", lines.0);
 }

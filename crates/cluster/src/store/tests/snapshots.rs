@@ -102,8 +102,8 @@ async fn entries_beyond_a_snapshot_from_the_same_leader_are_kept_and_applied() {
     let (ours, theirs) = tokio::io::duplex(1 << 16);
     let [ours, theirs] = [ours, theirs].map(|it| Connection::new(Box::new(it)));
     tokio::try_join!(
-        snapshot::send(ours, &leader.store, vote, &checkpoint, FeatureLevel::Two),
-        snapshot::receive(theirs, &node, FeatureLevel::Two),
+        snapshot::send(ours, &leader.store, vote, &checkpoint, FeatureLevel::HIGHEST),
+        snapshot::receive(theirs, &node, FeatureLevel::HIGHEST),
     )
     .unwrap();
     append(Some(log_id(2, 4)), Vec::new(), Some(log_id(2, 4))).await;

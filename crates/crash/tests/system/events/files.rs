@@ -5,7 +5,7 @@ use std::io::Write;
 use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 
-use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::consumers::ConsumerKey;
 use corelog::{Ack, Engine, Poll};
 use corelog_crash::hostile::{FaultResponse, FileRole, Op, Rule};
 
@@ -213,7 +213,7 @@ fn unreadable_consumer_offsets_and_their_recovery_are_logged() {
     let mounted = mount_disk();
     let (engine, client) = open_with_topic(builder(&mounted.data_dir));
     client.append_blocking(PARTITION, batch(100), Ack::Durable).expect("it fits");
-    let me = ConsumerKey { kind: ConsumerKind::Consumer, id: 7 };
+    let me = ConsumerKey::numbered(7);
     client.store_offset(PARTITION, me, 0, Ack::Durable).wait().expect("it is there");
     drop(client);
     engine.close_blocking().expect("nothing is wrong");

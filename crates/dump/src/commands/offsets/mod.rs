@@ -25,8 +25,8 @@ use crate::scan::visit::Order;
 use crate::session::Session;
 use crate::source::discover::{AcceptedInputs, Partition};
 
-/// Identifies a consumer or a group within its topic.
-type ConsumerKindAndId = (ConsumerKind, u32);
+/// Identifies a consumer or a group within its topic: its kind, its id and its name hash.
+type ConsumerKindAndId = (ConsumerKind, u32, u32);
 
 /// A partition, with the offsets that the selected consumers and groups have stored in it.
 struct PartitionConsumerOffsets<'a> {
@@ -60,7 +60,7 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
             let why = "offsets are not stored in segments; pass the partition's directory";
             session.report_failure(Failure::unusable_path(&partition.dir, why))?;
         } else if let Some(entries) = read_stored_offsets(session, &partition.dir)? {
-            let stored = entries.into_iter().map(|it| ((it.kind, it.id), it.offset));
+            let stored = entries.into_iter().map(|it| (it.sort_key(), it.offset));
             let stored = stored.filter(|(key, _)| args.selects_consumer(partition, *key)).collect();
             let mut log = PartitionConsumerOffsets {
                 partition,
@@ -68,7 +68,7 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
                 stored_offsets: stored,
             };
             if args.consumer_keys(&log).next().is_some() {
-                kinds.extend(args.consumer_keys(&log).map(|(kind, _)| kind));
+                kinds.extend(args.consumer_keys(&log).map(|(kind, ..)| kind));
                 if number < partitions.len() {
                     log.retained_offsets = read_retained_offset_range(session, partition)?;
                 }
@@ -121,7 +121,10 @@ impl OffsetsArgs {
         partition: &'a Partition,
         key: ConsumerKindAndId,
     ) -> Option<&'a str> {
-        let matches_hash = |name: &&str| key == (ConsumerKind::Consumer, xxh32(name.as_bytes()));
+        let matches_hash = |name: &&str| {
+            (key.0, key.1) == (ConsumerKind::Consumer, xxh32(name.as_bytes()))
+                && [0, OffsetEntry::hash_name(name)].contains(&key.2)
+        };
         self.consumer
             .as_deref()
             .filter(matches_hash)
@@ -143,14 +146,14 @@ impl OffsetsArgs {
         log: &PartitionConsumerOffsets<'_>,
     ) -> impl Iterator<Item = ConsumerKindAndId> {
         let groups = log.partition.names.iter().flat_map(|names| names.groups.keys());
-        let groups = groups.map(|id| (ConsumerKind::ConsumerGroup, *id));
+        let groups = groups.map(|id| (ConsumerKind::ConsumerGroup, *id, 0));
         groups
             .filter(|key| self.selects_consumer(log.partition, *key))
             .chain(log.stored_offsets.keys().copied())
     }
 }
 
-fn group_name(names: Option<&TopicNames>, (kind, id): ConsumerKindAndId) -> Option<&str> {
+fn group_name(names: Option<&TopicNames>, (kind, id, _): ConsumerKindAndId) -> Option<&str> {
     names?.groups.get(&id).filter(|_| kind == ConsumerKind::ConsumerGroup).map(String::as_str)
 }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use corelog_format::Identifier;
+use corelog_storage::InitialHold;
 
 use super::*;
 use crate::catalog::error::ChangeError;
@@ -109,8 +110,14 @@ const CHANGES: [(&str, ChangePlanner); 14] = [
     ("create a topic", |m| plan_topic_creation(m, "x", 3)),
     ("create a second one", |m| plan_topic_creation(m, "y", 2)),
     ("create a group", |m| {
-        m.plan_create_group(numeric_identifier(0), numeric_identifier(1), "g", 1)
-            .map(|(_, plan)| plan)
+        m.plan_create_group(
+            numeric_identifier(0),
+            numeric_identifier(1),
+            "g",
+            InitialHold::Everywhere,
+            1,
+        )
+        .map(|(_, plan)| plan)
     }),
     ("add partitions", |m| {
         m.plan_add_partitions(numeric_identifier(0), numeric_identifier(0), 2, 1)

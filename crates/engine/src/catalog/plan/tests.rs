@@ -1,6 +1,7 @@
 //! Tests of the plan for each kind of change, and of the changes that are rejected.
 
 use corelog_format::{HeaderValue, MessagesKey, OptionsBuilder, Partitioning};
+use corelog_storage::InitialHold;
 
 use super::*;
 use crate::topic::TopicConfig;
@@ -80,7 +81,10 @@ fn names_are_free_text_of_one_to_255_bytes_and_unique() {
         model.plan_create_topic(id(0), "t", &topic_options(1), 1),
         &["topic 0", "\"t\""],
     );
-    assert_rejected(model.plan_create_group(id(0), id(0), &longer, 1), &["256"]);
+    assert_rejected(
+        model.plan_create_group(id(0), id(0), &longer, InitialHold::Everywhere, 1),
+        &["256"],
+    );
     // A topic in another stream may have the same name.
     apply_change(&mut model, |m| m.plan_create_topic(id(1), "t", &topic_options(1), 1));
     apply_change(&mut model, |m| m.plan_rename_stream(id(0), "s"));
@@ -160,7 +164,9 @@ fn a_topic_size_limit_is_divided_among_its_partitions() {
 #[test]
 fn adding_partitions_to_a_topic_without_a_size_limit_notifies_only_the_new_ones() {
     let mut model = model_with_a_topic();
-    apply_change(&mut model, |m| m.plan_create_group(id(0), id(0), "g", 1));
+    apply_change(&mut model, |m| {
+        m.plan_create_group(id(0), id(0), "g", InitialHold::Everywhere, 1)
+    });
     let (_, more) = apply_change(&mut model, |m| m.plan_add_partitions(id(0), id(0), 2, 1));
     let notified: Vec<_> =
         more.retention_and_group_updates.iter().map(|(id, _)| id.partition).collect();
@@ -231,7 +237,9 @@ fn the_numbers_of_topics_and_streams_are_limited() {
 #[test]
 fn a_purge_creates_new_incarnations_and_keeps_groups_and_creation_times() {
     let mut model = model_with_a_topic();
-    apply_change(&mut model, |m| m.plan_create_group(id(0), id(0), "g", 1));
+    apply_change(&mut model, |m| {
+        m.plan_create_group(id(0), id(0), "g", InitialHold::Everywhere, 1)
+    });
     let before = model.partition_entries();
     let (_, purge) = apply_change(&mut model, |m| m.plan_purge_stream(id(0)));
     assert_eq!(purge.ended_incarnations.len(), 3);
@@ -248,7 +256,9 @@ fn a_purge_creates_new_incarnations_and_keeps_groups_and_creation_times() {
 fn a_group_id_is_never_reused() {
     let mut model = model_with_a_topic();
     for number in 0..3 {
-        let (made, _) = apply_change(&mut model, |m| m.plan_create_group(id(0), id(0), "g", 1));
+        let (made, _) = apply_change(&mut model, |m| {
+            m.plan_create_group(id(0), id(0), "g", InitialHold::Everywhere, 1)
+        });
         assert_eq!(made, (0, 0, number));
         let (_, deletion) =
             apply_change(&mut model, |m| m.plan_delete_group(id(0), id(0), name("g")));
@@ -264,8 +274,13 @@ fn a_group_id_is_never_reused() {
                 .all(|(_, topic_state)| topic_state.groups.is_empty())
         );
     }
-    apply_change(&mut model, |m| m.plan_create_group(id(0), id(0), "g", 1));
-    assert_rejected(model.plan_create_group(id(0), id(0), "g", 1), &["consumer group 3"]);
+    apply_change(&mut model, |m| {
+        m.plan_create_group(id(0), id(0), "g", InitialHold::Everywhere, 1)
+    });
+    assert_rejected(
+        model.plan_create_group(id(0), id(0), "g", InitialHold::Everywhere, 1),
+        &["consumer group 3"],
+    );
     let (_, deletion) = apply_change(&mut model, |m| m.plan_delete_topic(id(0), id(0)));
     assert!(deletion.rows.iter().any(|row| matches!(row, Row::Group { id: 3, record: None, .. })));
 }

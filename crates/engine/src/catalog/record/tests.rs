@@ -122,7 +122,17 @@ fn version_two_records_encode_to_the_expected_bytes() {
     let stream = StreamRecord { created_us: 7, name: "ab".into() };
     assert_eq!(stream.encode(), named);
     assert_eq!(StreamRecord::decode(&named).unwrap(), stream);
-    let group = GroupRecord { created_us: 7, name: "ab".into() };
+    let group = GroupRecord { created_us: 7, name: "ab".into(), hold: InitialHold::Nowhere };
+    for (hold, partitions) in [
+        (InitialHold::Everywhere, &[][..]),
+        (InitialHold::Partitions([1, 258].into()), &[1, 0, 0, 0, 2, 1, 0, 0]),
+    ] {
+        let holding = GroupRecord { hold, ..group.clone() };
+        let bytes = [&[3], &named[1..], partitions].concat();
+        assert_eq!(holding.encode(), bytes);
+        assert_eq!(GroupRecord::decode(&bytes).unwrap(), holding);
+        assert!(GroupRecord::decode(&[&bytes[..], &[0]].concat()).is_err(), "a byte too many");
+    }
     assert_eq!(
         (group.encode().as_slice(), GroupRecord::decode(&named).unwrap()),
         (&named[..], group)

@@ -5,8 +5,8 @@ use std::path::Path;
 use corelog_io::IoError;
 use corelog_shard::PartitionId;
 use corelog_storage::{
-    Condition, ConsumerKey, Fault, OpenDamage, OpenError, OpenReport, PollError, RetentionHold,
-    TrimError,
+    Condition, ConsumerKey, Fault, HoldingConsumer, OpenDamage, OpenError, OpenReport, PollError,
+    RetentionHold, TrimError,
 };
 
 use super::{EventLogger, emit, emit_for_partition};
@@ -139,7 +139,14 @@ impl EventLogger {
     pub(crate) fn log_retention_blocked(&self, shard: usize, id: PartitionId, hold: RetentionHold) {
         emit_for_partition!(self, shard, id, "retention_blocked", "corelog::segment", WARN,
             { consumer = %hold.consumer, offset = hold.offset, bytes = hold.bytes, },
-            "a stored offset keeps retention from deleting segments; advance or delete it");
+            "a consumer keeps retention from deleting segments; let it catch up or delete it");
+    }
+
+    pub(crate) fn log_appends_refused(&self, shard: usize, id: PartitionId, by: &HoldingConsumer) {
+        emit_for_partition!(self, shard, id, "held_above_limit", "corelog::segment", ERROR,
+            { consumer = %by.consumer, consumer_name = by.name.as_deref(), },
+            "appends are refused, because the disk is nearly full and this consumer holds the \
+             topic above its limit; let it catch up or delete it, or free space");
     }
 
     pub(crate) fn log_retention_deleted_unread_messages(

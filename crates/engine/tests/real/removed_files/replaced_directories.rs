@@ -4,13 +4,13 @@
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::consumers::ConsumerKey;
 use corelog_testkit::copy_consistent_snapshot;
 
 use super::*;
 use crate::replication::open_replica;
 
-const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
+const CONSUMER: ConsumerKey = ConsumerKey::numbered(1);
 
 /// Every level of the data directory that can be a volume, down to a partition's directory.
 const LEVELS: [&str; 4] = ["", "streams", "streams/0/topics/0", "streams/0/topics/0/partitions/0"];
@@ -149,7 +149,7 @@ fn a_volume_that_is_mounted_late_is_used_if_nothing_was_opened_without_it() {
     let sent = [append_tagged_batch(&client, PARTITION, 0)];
     engine.close_blocking().unwrap();
     let replaced = Replaced::by_empty_dir(&data, "streams");
-    let (_engine, client) = open_engine(builder(&data, 1).strict_directories(true));
+    let (_engine, client) = open_engine(builder(&data, 1));
     client.poll_blocking(PARTITION, Poll::first()).unwrap_err();
     replaced.assert_untouched_and_move_back();
     client.reopen_partition_blocking(PARTITION).unwrap();
@@ -159,7 +159,7 @@ fn a_volume_that_is_mounted_late_is_used_if_nothing_was_opened_without_it() {
 #[test]
 fn after_a_start_without_the_volume_no_new_partition_uses_its_mount_point() {
     let data = fresh_dir("started_without_volume").join("data");
-    let open = || journaled_builder(&data, 1).strict_directories(true);
+    let open = || journaled_builder(&data, 1);
     let (engine, client) = open_with_partitions(open(), 2);
     append_tagged_batch(&client, PARTITION, 0);
     engine.close_blocking().unwrap();

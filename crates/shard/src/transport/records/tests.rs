@@ -29,6 +29,7 @@ fn records(slices: Vec<Bytes>) -> Records {
         next_offset: 13,
         end_offset: 20,
         served,
+        commit: None,
     };
     Records::from_poll_result(polled, &CopyOut)
 }
@@ -106,6 +107,7 @@ fn converting_a_poll_result_takes_leases_only_for_bytes_in_shard_buffers() {
         next_offset: 2,
         end_offset: 2,
         served,
+        commit: None,
     };
     let records = Records::from_poll_result(polled, &CountingLender(Rc::clone(&lent)));
     assert_eq!(lent.get(), 1);

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use corelog_format::{
-    Batch, BatchBuilder, BatchHeader, ConsumerKind, Expect, Message, Step, UnverifiedBatch, scan,
+    Batch, BatchBuilder, BatchHeader, Expect, Message, Step, UnverifiedBatch, scan,
 };
 use corelog_io::sim::{Rng, Sim, SimPlatform};
 use corelog_storage::{
@@ -310,7 +310,7 @@ pub fn append_batches_and_kill(sim: &Sim, config: LogConfig, payload_sizes: &[us
 
 /// Returns the key of an individual consumer, as opposed to a consumer group.
 pub fn consumer(id: u32) -> ConsumerKey {
-    ConsumerKey { kind: ConsumerKind::Consumer, id }
+    ConsumerKey::numbered(id)
 }
 
 /// Opens a log and appends `messages` batches of one message each.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::*;
-use corelog_format::{ConsumerKind, Identifier, Name, OffsetRecord};
+use corelog_format::{Identifier, Name, OffsetRecord};
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{
@@ -18,7 +18,7 @@ use corelog_storage::{
 const OFFSETS_FILE: &str = "consumer_offsets";
 
 fn consumer_group(id: u32) -> ConsumerKey {
-    ConsumerKey { kind: ConsumerKind::ConsumerGroup, id }
+    ConsumerKey::group(id)
 }
 
 #[test]
@@ -137,7 +137,8 @@ fn no_offset_is_stored_for_a_deleted_group() {
         // Simulate a committing poll of a deleted group that was already in flight at the deletion.
         let late = PollQuery::new(From::Offset(0), 9, 1 << 20);
         let late = PollQuery { commit: Some(consumer_group(0)), ..late };
-        assert_eq!(log.poll(late).await.unwrap().messages, 3);
+        let error = log.poll(late).await.unwrap_err();
+        assert!(error.to_string().contains("group 0 was deleted"), "{error}");
         assert_eq!(stored_offsets(&log), [None, Some(2), None, Some(1)]);
         log.close().await.unwrap();
         let (log, _) = try_open(sim.platform(), small_segment_config()).await.unwrap();

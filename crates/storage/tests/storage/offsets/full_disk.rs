@@ -20,7 +20,7 @@ fn fill_disk(sim: &Sim) {
 /// releases up to 0.1.4 wrote it.
 async fn open_with_sparse_offsets_file(sim: &Sim, consumers: u32) -> Log {
     log_with_messages(sim, 10).await.close().await.unwrap();
-    let entry = |id| OffsetEntry { kind: ConsumerKind::Consumer, id, offset: 1 };
+    let entry = |id| OffsetEntry { kind: ConsumerKind::Consumer, id, name_hash: 0, offset: 1 };
     let (entries, mut slot) = ((0..consumers).map(entry).collect(), [0; SLOT_LEN]);
     OffsetTable { sequence: 1, incarnation: default_location().incarnation, entries }
         .encode(&mut slot);

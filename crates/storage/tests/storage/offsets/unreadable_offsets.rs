@@ -189,7 +189,7 @@ fn an_offsets_file_from_a_newer_release_is_left_unchanged() {
         log.close().await.unwrap();
         let path = default_location().dir.join(OFFSETS_FILE);
         let mut newer = sim.disk().contents(&path).unwrap();
-        newer[16] = 2;
+        newer[16] = 3;
         let sum = checksum::xxh3(&newer[16..SLOT_LEN]);
         newer[8..16].copy_from_slice(&sum.to_le_bytes());
         sim.disk().put(&path, &newer).unwrap();

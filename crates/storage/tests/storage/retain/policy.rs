@@ -70,7 +70,10 @@ fn a_lagging_consumer_blocks_retention_until_the_policy_ignores_consumer_offsets
         sim.clock().sleep(HOUR).await;
         run_retention_passes(&sim, &log).await;
         let hold = log.stats().retention_hold.unwrap();
-        assert_eq!((hold.consumer, hold.offset, hold.bytes), (consumer(9), 1, log.stats().bytes));
+        assert_eq!(
+            (hold.consumer, hold.offset, hold.bytes),
+            (consumer(9), Some(1), log.stats().bytes)
+        );
         set_policy_with(&log, |policy| policy.ignore_consumers = true);
         run_retention_passes(&sim, &log).await;
         assert_eq!((segment_offsets(&sim), log.stats().retention_hold), (vec![5], None));

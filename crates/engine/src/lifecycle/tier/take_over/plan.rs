@@ -304,7 +304,7 @@ impl<'a> TakeOverPlan<'a> {
         if newer == MergeSide::Local && (is_unconfirmed || (!is_longer && ours.is_some())) {
             return Ok(ours.unwrap_or_default());
         }
-        let keyed = ours.into_iter().flatten().map(|ours| ((ours.kind.code(), ours.id), ours));
+        let keyed = ours.into_iter().flatten().map(|ours| (ours.sort_key(), ours));
         let mut offsets: BTreeMap<_, _> = sort::into_tree(keyed);
         let is_group = |stored: &OffsetEntry| stored.kind == ConsumerKind::ConsumerGroup;
         let has_lost = |stored: &OffsetEntry, side| {
@@ -323,10 +323,15 @@ impl<'a> TakeOverPlan<'a> {
             // uploaded.
             let Some(last) = manifest.end().checked_sub(1) else { break };
             let theirs = OffsetEntry { offset: theirs.offset.min(last), ..*theirs };
-            let ours = offsets.entry((theirs.kind.code(), theirs.id)).or_insert(theirs);
+            let ours = offsets.entry(theirs.sort_key()).or_insert(theirs);
             if is_longer || ours.offset < theirs.offset {
                 *ours = theirs;
             }
+        }
+        // On one side, a name may have claimed an offset that the other still stores by hash.
+        let named: Vec<_> = offsets.values().filter(|it| it.name_hash != 0).copied().collect();
+        for entry in named {
+            offsets.remove(&(entry.kind, entry.id, 0));
         }
         Ok(offsets.into_values().take(OFFSET_ENTRIES_MAX).collect())
     }

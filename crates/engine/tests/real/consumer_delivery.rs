@@ -1,0 +1,103 @@
+//! A consumer gets every message: new consumers, names with equal hashes, and one consumer too many.
+
+use corelog::consumers::ConsumerKey;
+use corelog::format::{Identifier, Name};
+use corelog::{Ack, Engine, Poll, Topic, TopicConfig};
+use corelog_testkit::wait::until;
+
+use crate::support::{PARTITION, builder, fresh_dir, open_with_topic, tagged_batch};
+
+const MIB: u64 = 1 << 20;
+
+/// Opens a topic with two partitions and a size limit of 2 MiB each.
+fn open_jobs(engine: &Engine) -> [Topic; 2] {
+    let catalog = engine.client().catalog();
+    if catalog.topic("shop", "jobs").is_none() {
+        catalog.create_stream("shop").wait().unwrap();
+        let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
+        catalog.create_topic("shop", "jobs", config).wait().unwrap();
+    }
+    let jobs = engine.topic("shop", "jobs").unwrap().with_ack(Ack::Written);
+    jobs.set_max_bytes(4 * MIB).wait().unwrap();
+    [0, 1].map(|number| jobs.partition(number).unwrap())
+}
+
+/// Appends 8 MiB in 32 messages. Retention runs at each seal, so it has run when this returns.
+fn append_backlog(partition: &Topic) {
+    (0..32).for_each(|_| _ = partition.append(vec![7; 1 << 18]).wait().unwrap());
+}
+
+fn start(partition: &Topic) -> u64 {
+    partition.offsets().wait().unwrap().start
+}
+
+#[test]
+fn a_new_consumer_holds_retention_in_its_own_partition_until_it_commits() {
+    let dir = fresh_dir("new_consumer_holds");
+    let engine = builder(&dir, 1).open().unwrap();
+    let [own, other] = open_jobs(&engine);
+    own.consumer("worker").wait().unwrap();
+    [&own, &other].into_iter().for_each(append_backlog);
+    assert!(start(&own) == 0 && start(&other) > 0, "{} and {}", start(&own), start(&other));
+    other.consumer("worker").wait().unwrap();
+    engine.close_blocking().unwrap();
+
+    let engine = builder(&dir, 1).open().unwrap();
+    let [own, other] = open_jobs(&engine);
+    let other_start = start(&other);
+    futures_lite::future::block_on(engine.client().reopen_partition(own.id().unwrap())).unwrap();
+    [&own, &other].into_iter().for_each(append_backlog);
+    assert_eq!((start(&own), start(&other)), (0, other_start));
+    let worker = own.consumer("worker").wait().unwrap();
+    assert_eq!(worker.read().map(Result::unwrap).count(), 64);
+    worker.commit(63).wait().unwrap();
+    until("retention", || start(&own), |start| *start > 32);
+    worker.delete().wait().unwrap();
+    until("retention", || start(&other), |start| *start > 32);
+}
+
+#[test]
+fn a_new_group_holds_retention_in_all_partitions() {
+    let engine = builder(&fresh_dir("new_group_holds"), 1).open().unwrap();
+    let partitions = open_jobs(&engine);
+    engine.client().catalog().create_group("shop", "jobs", "workers").wait().unwrap();
+    partitions.iter().for_each(append_backlog);
+    assert_eq!(partitions.each_ref().map(start), [0, 0]);
+}
+
+#[test]
+fn names_with_equal_hashes_have_their_own_offsets() {
+    let dir = fresh_dir("equal_hashes");
+    let named = |name| ConsumerKey::consumer(Identifier::String(Name::new(name).unwrap()));
+    let [first, second] = ["device-41588", "device-193075"].map(named);
+    let hash = ConsumerKey::consumer(Identifier::Numeric(first.id));
+    assert_eq!(first.id, second.id);
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
+    client.append_blocking(PARTITION, tagged_batch(0, 100, 1), Ack::Durable).unwrap();
+    client.store_offset(PARTITION, hash, 40, Ack::Durable).wait().unwrap();
+    assert_eq!(client.offset(PARTITION, first).wait().unwrap(), Some(40));
+    client.store_offset(PARTITION, hash, 50, Ack::Durable).wait().unwrap();
+    engine.close_blocking().unwrap();
+
+    let engine = builder(&dir, 1).open().unwrap();
+    let client = engine.client();
+    let offset = |key| client.offset(PARTITION, key).wait().unwrap();
+    assert_eq!([second, hash].map(offset), [None, Some(50)]);
+    let polled = client.poll_blocking(PARTITION, Poll::next(second).auto_commit(second)).unwrap();
+    assert_eq!(polled.messages(), 100);
+    assert_eq!([first, second].map(offset), [Some(50), Some(99)]);
+}
+
+#[test]
+fn a_poll_that_cannot_commit_fails() {
+    let dir = fresh_dir("one_consumer_too_many");
+    let (_engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
+    client.append_blocking(PARTITION, tagged_batch(0, 1, 1), Ack::Durable).unwrap();
+    let poll = |number| {
+        let key = ConsumerKey::consumer(Identifier::Numeric(number));
+        client.poll_blocking(PARTITION, Poll::next(key).auto_commit(key)).map(|it| it.messages())
+    };
+    (0..10_000).for_each(|number| assert_eq!(poll(number).unwrap(), 1));
+    let error = poll(10_000).unwrap_err().to_string();
+    assert!(error.contains("10000 consumers"), "{error}");
+}
