@@ -4,6 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -223,10 +224,14 @@ impl Backend {
         self.object_store.put_multipart(&self.object_path(key)).await
     }
 
-    pub(crate) async fn remove_unfinished_writes(&self, generation: u64) -> Result<(), Error> {
+    pub(crate) async fn remove_unfinished_writes(
+        &self,
+        generation: u64,
+        progress: Arc<AtomicBool>,
+    ) -> Result<(), Error> {
         let opened = self.opened_at;
         self.run_if_local_store("", move |root, _| {
-            directory::remove_unfinished_writes(root, generation, opened)
+            directory::remove_unfinished_writes(root, generation, opened, &progress)
         })
         .await
         .map(drop)
@@ -239,13 +244,17 @@ impl Backend {
         }
     }
 
+    /// Sets `progress` for each object that it finds.
     pub(crate) async fn list_keys_and_sizes(
         &self,
         directory: &str,
+        progress: Arc<AtomicBool>,
     ) -> Result<Vec<(String, u64)>, Error> {
-        if let Some(objects) =
-            self.run_if_local_store(directory, directory::list_keys_and_sizes).await?
-        {
+        let local_progress = Arc::clone(&progress);
+        let list = move |root: &FilePath, dir: &FilePath| {
+            directory::list_keys_and_sizes(root, dir, &local_progress)
+        };
+        if let Some(objects) = self.run_if_local_store(directory, list).await? {
             return Ok(objects);
         }
         let skipped = self.prefix.as_ref().len();
@@ -253,6 +262,7 @@ impl Backend {
             path.as_ref().get(skipped..).unwrap_or_default().trim_start_matches('/').to_owned()
         };
         let listed = self.object_store.list(Some(&self.object_path(directory)));
+        let listed = listed.inspect_ok(|_| progress.store(true, Ordering::Relaxed));
         listed.map_ok(|object| (relative(&object.location), object.size)).try_collect().await
     }
 

@@ -4,6 +4,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use corelog_format::parse_gap_file_name;
@@ -115,9 +116,14 @@ fn visit_store_entries(
 
 /// The keys and lengths of the objects in `dir`. A failure to `stat` an entry is an error only if
 /// the entry is named like an object that Corelog writes.
-pub(crate) fn list_keys_and_sizes(root: &Path, dir: &Path) -> io::Result<Vec<(String, u64)>> {
+pub(crate) fn list_keys_and_sizes(
+    root: &Path,
+    dir: &Path,
+    progress: &AtomicBool,
+) -> io::Result<Vec<(String, u64)>> {
     let mut objects = Vec::new();
     visit_store_entries(root, dir, &mut |key, path| {
+        progress.store(true, Ordering::Relaxed);
         let is_ours = || is_metadata_key(key) || generation_of_key(key).is_some();
         match fs::metadata(path) {
             Ok(file) if file.is_file() && final_key_of_temp_file(key).is_none() => {
@@ -140,8 +146,10 @@ pub(crate) fn remove_unfinished_writes(
     root: &Path,
     generation: u64,
     opened: SystemTime,
+    progress: &AtomicBool,
 ) -> io::Result<()> {
     visit_store_entries(root, root, &mut |key, path| {
+        progress.store(true, Ordering::Relaxed);
         let Some(target) = final_key_of_temp_file(key) else { return Ok(()) };
         // Keep files that were modified since the store was opened, even if their key has an
         // earlier generation: this run may be rewriting the index of a segment that an earlier run

@@ -2,8 +2,9 @@
 
 use std::fmt;
 use std::ops::Range;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use corelog_io::store::{
 };
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Semaphore;
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use crate::backend::{Backend, generic_error};
@@ -31,8 +33,8 @@ const THREADS_MAX: usize = 8;
 const BASE_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The lowest speed at which a request does not time out, in bytes per second.
 const TRANSFER_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
-/// The size that is assumed when computing the timeout of a request whose size is unknown: a
-/// listing, the read of a whole object, or the completion of a multipart upload.
+/// The size that is assumed when computing the timeout of a request whose size is unknown: a page
+/// of a listing, the read of a whole object, or the completion of a multipart upload.
 pub(crate) const UNKNOWN_TRANSFER_BYTES_ESTIMATE: u64 = 4 << 20;
 /// Uploads below this length bypass the [`UploadCongestionWindow`]. The window estimates the
 /// bandwidth from the duration of uploads, and that of a small upload reflects only the latency.
@@ -46,23 +48,39 @@ const DEFAULT_S3_RETRIES: usize = 2;
 const CLI_TOOL_S3_RETRIES: usize = 50;
 
 /// The kind of a request, and the number of bytes that it transfers.
-#[derive(Clone, Copy)]
 pub(crate) enum RequestKindAndBytes {
     /// A read for a poll.
     ReadForPoll(u64),
     /// The upload of a segment, an index or one part of a multipart upload.
     Upload(usize),
+    /// A listing, which may take any time while it keeps setting this flag.
+    Listing(Arc<AtomicBool>),
     Other(u64),
 }
 
 impl RequestKindAndBytes {
-    fn timeout(self) -> Duration {
-        let bytes = match self {
+    fn timeout(&self) -> Duration {
+        let bytes = match *self {
             RequestKindAndBytes::ReadForPoll(bytes) | RequestKindAndBytes::Other(bytes) => bytes,
             RequestKindAndBytes::Upload(bytes) => bytes as u64,
+            RequestKindAndBytes::Listing(_) => UNKNOWN_TRANSFER_BYTES_ESTIMATE,
         };
         BASE_REQUEST_TIMEOUT
             + Duration::from_secs(bytes.min(WHOLE_OBJECT_BYTES_MAX) / TRANSFER_BYTES_PER_SECOND_MIN)
+    }
+
+    /// Waits for `work`. `limit` applies to the whole request, or to each page of a listing.
+    async fn run_within<F: Future>(
+        &self,
+        limit: Duration,
+        mut work: Pin<&mut F>,
+    ) -> Result<F::Output, Elapsed> {
+        loop {
+            match (timeout(limit, &mut work).await, self) {
+                (Err(_), Self::Listing(progress)) if progress.swap(false, Ordering::Relaxed) => {}
+                (outcome, _) => return outcome,
+            }
+        }
     }
 }
 
@@ -195,7 +213,7 @@ impl Store {
                 return drop(done.send(timeout_error()));
             };
             let mut work = pin!(work(Arc::clone(&backend), key.clone()));
-            let outcome = timeout(transfer.timeout(), &mut work).await;
+            let outcome = transfer.run_within(transfer.timeout(), work.as_mut()).await;
             if let Some(slot) = slot {
                 slot.finish_and_resize_window(matches!(outcome, Ok(Ok(_))));
             }
@@ -285,21 +303,19 @@ impl ObjectStore for Store {
     }
 
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
-        self.spawn_request(
-            "list",
-            directory,
-            RequestKindAndBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
-            async |backend, key| backend.list_keys_and_sizes(&key).await,
-        )
+        let progress = Arc::default();
+        let listing = RequestKindAndBytes::Listing(Arc::clone(&progress));
+        self.spawn_request("list", directory, listing, async |backend, key| {
+            backend.list_keys_and_sizes(&key, progress).await
+        })
     }
 
     fn remove_unfinished(&self, generation: u64) -> Request<()> {
-        self.spawn_request(
-            "clean",
-            "",
-            RequestKindAndBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
-            async move |backend, _| backend.remove_unfinished_writes(generation).await,
-        )
+        let progress = Arc::default();
+        let listing = RequestKindAndBytes::Listing(Arc::clone(&progress));
+        self.spawn_request("clean", "", listing, async move |backend, _| {
+            backend.remove_unfinished_writes(generation, progress).await
+        })
     }
 }
 
@@ -311,9 +327,26 @@ impl fmt::Debug for Store {
 
 #[cfg(test)]
 mod tests {
+    use std::future::{pending, poll_fn};
     use std::sync::{Condvar, Mutex};
+    use std::task::Poll;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_listing_times_out_only_if_no_page_arrives() {
+        let progress = Arc::<AtomicBool>::default();
+        let listing = RequestKindAndBytes::Listing(Arc::clone(&progress));
+        let mut pages = 0;
+        // Only the timeout wakes this future, so it outlasts several of them.
+        let slow = poll_fn(|_| {
+            progress.store(true, Ordering::Relaxed);
+            pages += 1;
+            if pages == 10 { Poll::Ready(()) } else { Poll::Pending }
+        });
+        assert!(listing.run_within(Duration::ZERO, pin!(slow)).await.is_ok());
+        assert!(listing.run_within(Duration::ZERO, pin!(pending::<()>())).await.is_err());
+    }
 
     #[test]
     fn uploads_run_on_several_threads_at_once() {

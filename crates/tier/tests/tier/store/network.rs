@@ -85,3 +85,23 @@ fn the_limit_on_uploads_in_flight_delays_upload_parts_but_not_manifests() {
     released.store(12, SeqCst);
     assert!(block_on(join_all(parts)).iter().all(Result::is_ok));
 }
+
+#[test]
+fn a_listing_of_a_million_objects_is_complete() {
+    const PAGE_LEN: usize = 1000;
+    let pages = corelog_testkit::sample_or_full_size(10, 1000);
+    let store = mock::store_with_responder(move |_, head| {
+        let token = head.split_once("continuation-token=").map_or("0", |it| it.1);
+        let page: usize = token.split(['&', ' ']).next().unwrap().parse().unwrap();
+        let object = |number| {
+            let modified = "<LastModified>2026-01-01T00:00:00Z</LastModified>";
+            format!("<Contents><Key>{page}/{number}</Key><Size>1</Size>{modified}</Contents>")
+        };
+        let mut body = String::from_iter((0..PAGE_LEN).map(object));
+        if page + 1 < pages {
+            body += &format!("<NextContinuationToken>{}</NextContinuationToken>", page + 1);
+        }
+        object_response(head, &format!("<ListBucketResult>{body}</ListBucketResult>"))
+    });
+    assert_eq!(block_on(store.list("")).unwrap().len(), pages * PAGE_LEN);
+}
