@@ -3,6 +3,7 @@
 //!
 //! Such a directory may be replacing a lost volume, so a restore accepts it as if it were empty.
 
+use std::io::ErrorKind::{DirectoryNotEmpty, ResourceBusy};
 use std::path::Path;
 
 use corelog_format::names;
@@ -51,9 +52,20 @@ pub(super) fn prepare_for_restore(dir: &DataDir, tier: &Tier) -> Result<(), IoEr
             save_old_copy(&dir.root().join(name))?;
             owner_file::remove_top_level_entry(dir, name)?;
         }
-        durable::remove_matching(dir.root(), |name| name == corelog_format::JOURNAL_DIR)?;
+        remove_except_mount_points(&dir.journal_dir())?;
     }
     remove_marker(dir)
+}
+
+/// Durably removes `path` with its contents, except the mount points and the directories above them.
+pub(super) fn remove_except_mount_points(path: &Path) -> Result<(), IoError> {
+    if !path.is_symlink() {
+        list_dir(path)?.iter().try_for_each(|entry| remove_except_mount_points(&entry.path()))?;
+    }
+    match durable::remove(path) {
+        Err(error) if matches!(error.source.kind(), ResourceBusy | DirectoryNotEmpty) => Ok(()),
+        removed => removed.map(drop),
+    }
 }
 
 /// Whether `path` is or contains a symbolic link, a quarantine directory or a non-empty segment. A

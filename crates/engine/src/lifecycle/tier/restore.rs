@@ -4,10 +4,11 @@
 //! replaces the files of an interrupted one, unless messages have since been added, and takes the
 //! bucket over again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use corelog_format::gap_file_name;
@@ -156,10 +157,8 @@ fn restore_into(path: &Path, tier: &Tier, access: BucketAccess) -> Result<Restor
     let (remote, mut restored) = begin_restore(&dir, tier, access)?;
     let (catalog, store) = (CatalogSnapshot::from_bucket_rows(&remote.rows)?, &*tier.store);
     new_data_dir::prepare_for_restore(&dir, tier)?;
-    let streams = dir.root().join(names::STREAMS_DIR);
-    if streams.exists() {
-        // Empty the directory instead of removing it, because it may be a mount point.
-        durable::remove_matching(&streams, |_| true)?;
+    for entry in list_dir(&dir.root().join(names::STREAMS_DIR))? {
+        new_data_dir::remove_except_mount_points(&entry.path())?;
     }
     restored.partitions = try_map_concurrently(&catalog.partitions, async |entry| {
         let claimed = match access {
@@ -188,11 +187,29 @@ fn restore_into(path: &Path, tier: &Tier, access: BucketAccess) -> Result<Restor
         BucketAccess::Owner => owner_file::record_bucket_ownership(&dir, &owner)?,
         BucketAccess::ReadOnly => owner_file::forbid_bucket_writes(&dir)?,
     }
-    let synced = File::open(dir.root()).and_then(|root| Ok(rustix::fs::syncfs(root)?));
-    synced.map_err(to_io_error(IoOp::Sync, dir.root()))?;
+    sync_file_systems(&dir, &catalog.partitions)?;
     catalog.write(&dir.catalog_path())?;
     owner_file::remove_top_level_entry(&dir, INCOMPLETE_MARKER)?;
     Ok(restored)
+}
+
+/// Syncs each file system that holds a partition, or a directory of `dir` above one.
+fn sync_file_systems(dir: &DataDir, partitions: &[PartitionEntry]) -> Result<(), IoError> {
+    let mut synced_devices = BTreeSet::new();
+    let partition_dirs = partitions.iter().map(|entry| dir.partition_dir(entry.id));
+    for deepest in partition_dirs.chain([dir.root().join(names::STREAMS_DIR), dir.journal_dir()]) {
+        for path in deepest.ancestors().take_while(|it| it.starts_with(dir.root())) {
+            let synced = match fs::metadata(path) {
+                Ok(found) if synced_devices.insert(found.dev()) => {
+                    File::open(path).and_then(|it| Ok(rustix::fs::syncfs(it)?))
+                }
+                Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+                _ => Ok(()),
+            };
+            synced.map_err(to_io_error(IoOp::Sync, path))?;
+        }
+    }
+    Ok(())
 }
 
 /// Reads or rebuilds the bucket's catalog, marks the directory as incomplete, and claims the catalog.
@@ -322,19 +339,30 @@ fn rebuild_catalog(
 }
 
 /// Fails unless the directory is empty, new, or an interrupted restore to which no messages were
-/// added.
+/// added. The empty directories of mounted volumes do not count.
 fn refuse_if_not_empty(dir: &DataDir) -> Result<(), RestoreError> {
     let is_used = match dir.root().join(INCOMPLETE_MARKER).exists() {
         true => {
-            dir.journal_dir().exists() || may_hold_messages(&dir.root().join(names::STREAMS_DIR))?
+            holds_files(&dir.journal_dir())
+                || may_hold_messages(&dir.root().join(names::STREAMS_DIR))?
         }
-        false => list_dir(dir.root())?.iter().any(|it| it.path() != dir.lock_path()),
+        false => list_dir(dir.root())?.iter().any(|entry| {
+            let ours = [names::STREAMS_DIR, names::TRASH_DIR, corelog_format::JOURNAL_DIR];
+            let is_ours = ours.iter().any(|name| entry.file_name() == *name);
+            entry.path() != dir.lock_path() && (!is_ours || holds_files(&entry.path()))
+        }),
     };
     if is_used && !new_data_dir::is_new_data_dir(dir)? {
         Err(RestoreError::NotEmpty { path: dir.root().to_owned() })
     } else {
         Ok(())
     }
+}
+
+/// Whether `path` is or contains anything other than directories, or cannot be listed.
+fn holds_files(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|it| !it.is_dir())
+        || !list_dir(path).is_ok_and(|entries| entries.iter().all(|it| !holds_files(&it.path())))
 }
 
 fn create_partition(
