@@ -158,7 +158,7 @@ start tiered --tier ./tiered/bucket
 eventually scrape owner '^corelog_tier_catalog_current.* 1$'
 iggy stream create shop
 iggy topic create shop orders 1 none 1h
-once tiered backup tiered/backup
+once tiered backup --refer-to-bucket tiered/backup
 stop tiered
 start tiered --data tiered/backup
 eventually scrape waiting '^corelog_retention_waiting_partitions.*reason="not_owner".* 1$'

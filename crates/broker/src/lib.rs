@@ -54,7 +54,7 @@ mod wire;
 #[doc(hidden)]
 pub mod probe;
 
-pub use backup::{BackupError, BackupReport, ScrubError, back_up, back_up_self_contained, scrub};
+pub use backup::{BackupError, BackupReport, ScrubError, back_up, back_up_with, scrub};
 pub use broker::{Broker, Config, StartError};
 pub use cluster::{ClusterError, ClusterOptions, administer};
 pub use credentials::PasswordFileError;

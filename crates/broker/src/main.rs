@@ -13,8 +13,7 @@ use corelog::streams::{AdoptedTopic, rebuild_catalog};
 use corelog::tier::{Adjustment, HandOverProgress, OnDivergence, RestoredLog};
 use corelog_broker::config::{self, ConfigError, Settings};
 use corelog_broker::{
-    Broker, Config, LogFormat, PASSWORD_VARIABLE, administer, back_up, back_up_self_contained,
-    log_to_stderr,
+    Broker, Config, LogFormat, PASSWORD_VARIABLE, administer, back_up_with, log_to_stderr,
 };
 use corelog_cli::progress::{self, Amount, ProgressLine, Status};
 use corelog_cli::units::HumanBytes;
@@ -372,10 +371,9 @@ fn run_command(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>>
         return run_tier_take_over(&settings.broker, on_divergence);
     }
     let log = log_to_stderr(settings.log_level, settings.log_format)?;
-    let back_up = if settings.self_contained { back_up_self_contained } else { back_up };
     let result = match &settings.backup {
         Some(to) => with_progress_among_logs("backup", settings.log_format, || {
-            back_up(&settings.broker, to)
+            back_up_with(&settings.broker, to, settings.backup_options)
         })
         .map(|report| println!("{}", escape_control_chars(&report)))
         .map_err(Into::into),

@@ -53,7 +53,7 @@ pub(crate) struct SharedState {
     /// Whether tiering is enabled, so that a poll may have to wait for the object store.
     pub(crate) is_tiered: bool,
     pub(crate) tier_poll_timeout: Duration,
-    /// The tier from which a self-contained backup downloads evicted segments.
+    /// The tier from which a backup downloads evicted segments.
     pub(crate) tier: Option<Tier>,
     /// The handle of the cluster, or `None` on a single node.
     pub(crate) cluster: Option<Cluster>,

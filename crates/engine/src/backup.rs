@@ -8,20 +8,17 @@
 //! # }
 //! ```
 //!
-//! A backup is a data directory: restore it by opening it, or a copy of it. It holds the catalog,
-//! every batch that was durable before the call, the consumer offsets, and any other regular files
-//! at the top of the data directory, such as a broker's credentials. Each log is a gap-free prefix.
-//! Quarantined files and directories that the catalog does not list are left out, and damage is
-//! copied as it is. A replica's backup includes the batches that are not visible yet.
+//! A backup is a data directory: restore it by opening it, or a copy of it. It shows the catalog, the
+//! logs and the consumer offsets at one instant during the backup, as a crash could have left them,
+//! with every batch that was durable before the call. It also holds any other regular files at the top
+//! of the data directory, such as a broker's credentials. Quarantined files and directories that the
+//! catalog does not list are left out. A replica's backup includes the batches that are not visible
+//! yet.
 //!
-//! Segments that [tiering](crate::tier) has evicted are left out, and counted in
-//! [`BackupReport::omitted_messages`].
-//! [`Client::backup_self_contained`](crate::Client::backup_self_contained) downloads them. Every backup
-//! downloads the uploaded segments whose local files are missing or known to be damaged.
-//!
-//! Sealed segments are hard links if the destination is on the same file system; everything else is
-//! copied. Retention, truncation and repair never modify a linked file, in the engine or in the
-//! backup. Links do not protect against a failing disk: for that, use another file system.
+//! A backup depends on neither the engine's files nor its bucket, unless [`BackupOptions`] allow that.
+//! It copies the segments, and downloads those that [tiering](crate::tier) has evicted, and the
+//! uploaded ones whose local files are missing or damaged. It is refused before it copies anything if
+//! the destination has too little space.
 //!
 //! While a backup runs, deleting or purging partitions fails with `BackupRunning`. So does deleting
 //! the segments of a partition that has not been copied yet. Retention and eviction pause for such a
@@ -29,18 +26,16 @@
 //! afterwards.
 //!
 //! Replication does not wait for the copying. If it truncates, resets or extends a log, or replaces a
-//! damaged file, the backup copies that partition again, in at most four attempts. If it imports a
-//! catalog that deletes a partition, or a state machine opens a failed partition again, the backup
-//! fails with `Overtaken`.
+//! damaged file before that log is copied, the backup starts again, in at most four attempts. If it
+//! imports a catalog that deletes a partition, or a state machine opens a failed partition again, the
+//! backup fails with `Overtaken`.
 //!
 //! An interrupted backup contains the file `BACKUP-INCOMPLETE`, and the engine refuses to open it.
-//! That file also stays if a log has a hole or known damage that the bucket cannot fill, and whose loss
-//! was not accepted. The backup then saves everything else, and fails with a [`Shortfall`]. The engine
-//! records the damage too.
-//! A backup finds missing and shortened files, and unreadable blocks in the files that it copies,
-//! but verifies no other batches.
+//! Every batch is verified. That file also stays if a log has a hole or damage that the bucket cannot
+//! fill, and whose loss was not accepted. The backup then saves everything else, and fails with a
+//! [`Shortfall`]. The engine records the damage too.
 
 pub use crate::api::backup::Backup;
 #[doc(hidden)]
 pub use crate::lifecycle::backup::Expected;
-pub use crate::lifecycle::backup::{BackupProgress, BackupReport, Shortfall};
+pub use crate::lifecycle::backup::{BackupOptions, BackupProgress, BackupReport, Shortfall};

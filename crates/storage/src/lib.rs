@@ -27,6 +27,7 @@ pub mod canary;
 mod canary;
 mod condition;
 mod config;
+mod consumer_group;
 mod consumer_key;
 mod consumers;
 mod coordinator;
@@ -34,8 +35,10 @@ mod dir;
 mod error;
 mod journal;
 mod notice;
+mod offset_error;
 mod partition;
 mod policy;
+mod provisional_commit;
 mod read;
 mod recover;
 mod repair_source;
@@ -43,7 +46,9 @@ mod resources;
 mod retention_wait;
 mod segment;
 mod semaphore;
+mod sequence;
 mod signal;
+mod snapshot_barrier;
 mod stats;
 mod tier;
 mod tier_error;
@@ -54,6 +59,7 @@ pub use condition::{Condition, Event, Operation, Remedy, Verdict};
 pub use config::{
     ACCEPT_LOSS, ConfigError, LogConfig, Place, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SharedLimits,
 };
+pub use consumer_group::{GroupSettings, InitialHold};
 pub use consumer_key::ConsumerKey;
 pub use consumers::OffsetError;
 pub use coordinator::{Coordinator, CoordinatorSlot, Deletion, PlannedStart};
@@ -67,13 +73,16 @@ pub use partition::{
     Cut, CutPlan, Figures, LogBounds, LossQuery, LostRange, Partition, Retention, Scrubbed,
     SealedSegment, Snapshot, Trimmed,
 };
-pub use policy::{OnGap, Policy, RetentionHold};
+pub use policy::{HoldingConsumer, OnGap, Policy, RetentionHold};
+pub use provisional_commit::ProvisionalCommit;
 pub use read::{From, Piece, PollQuery, Polled, Served};
 pub use recover::{OpenDamage, OpenReport};
 pub use repair_source::{AcceptedLoss, RepairError, RepairSource, SourceError};
 pub use resources::Shared;
 pub use resources::scheduler::{Devices, IoClass, IoQueueStats};
 pub use retention_wait::{RetentionWait, RetentionWaits};
+pub use sequence::{Run, Sequence};
+pub use snapshot_barrier::{RaisedBarrier, SnapshotBarrier};
 pub use stats::{Counts, PartitionStats};
 pub use tier::{
     Bucket, Ownership, Restrictions, TierConfig, TierStats, claim_partition,

@@ -20,6 +20,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use corelog::Client;
+use corelog::backup::BackupOptions;
 use corelog::error::{CloseError, IoError, OpenError};
 use corelog::tier::Tier;
 use corelog_cluster::{Cluster, expected_in_backup};
@@ -58,7 +59,7 @@ pub struct BackupReport {
 struct BackupRequest {
     /// The backup's directory, as an absolute path.
     destination: PathBuf,
-    is_self_contained: bool,
+    options: BackupOptions,
 }
 
 impl fmt::Display for BackupReport {
@@ -77,15 +78,12 @@ impl fmt::Display for BackupReport {
             write!(
                 f,
                 "; not included: {} evicted messages (at least {} bytes) that are only in the \
-                 bucket; add --self-contained to include them",
+                 bucket; omit --refer-to-bucket to include them",
                 self.omitted_messages, self.omitted_bytes
             )?;
         }
         if self.needs_take_over {
             f.write_str("; after restoring it, run `corelog-broker tier take-over`")?;
-            if self.omitted_messages == 0 {
-                f.write_str(" (if tiering is turned off, back up with --self-contained instead)")?;
-            }
         }
         if self.is_inside_data_dir {
             f.write_str(
@@ -141,30 +139,34 @@ fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Back
 ///
 /// A broker that runs on the directory writes the backup and keeps serving. Otherwise the directory
 /// is opened with `config`; if the caller is root, that is done as the owner of the catalog file.
+/// Evicted segments come from the running broker's tier, or else from `config.tier`.
 ///
 /// # Errors
 /// The backup is incomplete or was not started, unless the error says otherwise.
 pub fn back_up(config: &Config, to: &Path) -> Result<BackupReport, BackupError> {
-    back_up_online_or_offline(config, to, false).map_err(BackupError)
+    back_up_with(config, to, BackupOptions::default())
 }
 
-/// As [`back_up`], but downloads and verifies the evicted segments, so that the backup needs no
-/// bucket. They come from the running broker's tier, or else from `config.tier`.
+/// As [`back_up`], with `options`.
 ///
 /// # Errors
-/// The errors of [`back_up`], or an evicted segment cannot be read.
-pub fn back_up_self_contained(config: &Config, to: &Path) -> Result<BackupReport, BackupError> {
-    back_up_online_or_offline(config, to, true).map_err(BackupError)
+/// The errors of [`back_up`].
+pub fn back_up_with(
+    config: &Config,
+    to: &Path,
+    options: BackupOptions,
+) -> Result<BackupReport, BackupError> {
+    back_up_online_or_offline(config, to, options).map_err(BackupError)
 }
 
 fn back_up_online_or_offline(
     config: &Config,
     destination: &Path,
-    is_self_contained: bool,
+    options: BackupOptions,
 ) -> Result<BackupReport, BackupErrorKind> {
     // Make the path absolute, because the running broker has a different working directory.
     let destination = std::path::absolute(destination).map_err(io_error("resolve", destination))?;
-    let request = BackupRequest { destination, is_self_contained };
+    let request = BackupRequest { destination, options };
     match socket::connect(&config.data)? {
         Some(broker) => {
             let _watch = progress::watch_broker(&config.data, progress::Work::Backup);
@@ -182,10 +184,10 @@ fn write_backup(
     tier: Option<&Tier>,
     request: &BackupRequest,
 ) -> Result<BackupReport, String> {
-    use corelog::error::BackupError::{Closed, Incomplete, Io, NoTier};
+    use corelog::error::BackupError::{Closed, Incomplete, Io, NoTier, Store};
     let to = &request.destination;
     let expected = expected_in_backup(data, client, cluster);
-    let backup = || client.backup_expecting(to, request.is_self_contained, tier, expected);
+    let backup = || client.backup_expecting(to, request.options, tier, expected);
     match private_dir::create_and_fill(to, private_dir::mode_for_backup_dir(data), Io, || {
         backup().wait()
     }) {
@@ -208,7 +210,11 @@ fn write_backup(
             }
             NoTier { .. } => format!(
                 "{error}; delete {}, and retry with --tier (a running broker must be restarted \
-                 with it)",
+                 with it), or with --refer-to-bucket",
+                to.display()
+            ),
+            Store(_) => format!(
+                "{error}, or with --refer-to-bucket; {} holds an incomplete backup",
                 to.display()
             ),
             Incomplete { .. } => error.to_string(),

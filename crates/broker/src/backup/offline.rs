@@ -84,10 +84,10 @@ fn open_and_copy(
     config: &Config,
     request: &BackupRequest,
 ) -> Result<BackupReport, BackupErrorKind> {
-    let tier = match request.is_self_contained {
-        true => config.tier.open().map_err(BackupErrorKind::Tier)?,
-        // An ordinary backup needs the bucket only to fill holes, and names those that remain.
-        false => config.tier.open().ok().flatten(),
+    let tier = match request.options.refer_to_bucket {
+        false => config.tier.open().map_err(BackupErrorKind::Tier)?,
+        // Such a backup needs the bucket only to fill holes, and names those that remain.
+        true => config.tier.open().ok().flatten(),
     };
     let engine = open(config, None)?;
     let watch = watch_engine(engine.client(), Measurement::of_backup);

@@ -5,10 +5,10 @@
 //! abstract socket is used only if the file system is read-only, and a command then checks the
 //! listener's uid.
 //!
-//! A request is `backup` or `self-contained`, NUL, an absolute path, NUL. The reply is `error TEXT`
-//! or `ok PARTITIONS LINKED COPIED`, and a line feed. `DOWNLOADED OMITTED_MESSAGES OMITTED_BYTES
-//! IS_INSIDE NEEDS_TAKE_OVER` follow `COPIED` unless all are zero; the last two are 0 or 1, and
-//! earlier releases omit them. The request `scrub`, NUL gets `ok BYTES DAMAGED REPAIRED UNCHECKED`.
+//! The request `back-up`, NUL, two digits for `--link` and `--refer-to-bucket`, an absolute path, NUL
+//! gets `error TEXT` or `ok PARTITIONS LINKED COPIED DOWNLOADED OMITTED_MESSAGES OMITTED_BYTES IS_INSIDE
+//! NEEDS_TAKE_OVER`, and a line feed. Releases up to 0.1.6, whose backups promise less, refuse it.
+//! The request `scrub`, NUL gets `ok BYTES DAMAGED REPAIRED UNCHECKED`.
 //! The request `losses`, NUL, JSON gets a line of JSON, and so does `progress`, NUL, JSON, which a
 //! command on a terminal repeats while it waits; earlier releases refuse it. Each side closes its
 //! direction after writing.
@@ -31,6 +31,7 @@ use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use super::progress::{Measurement, Work};
 use super::{BackupErrorKind, BackupReport, BackupRequest, io_error};
 use crate::losses::requests as losses;
+use corelog::backup::BackupOptions;
 use corelog::format::names;
 use corelog::proven;
 
@@ -38,8 +39,7 @@ pub(crate) const FILE_NAME: &str = names::CONTROL_SOCKET;
 pub(super) const SCRUB_COMMAND: &[u8] = b"scrub\0";
 const LOSSES_COMMAND: &[u8] = b"losses\0";
 const PROGRESS_COMMAND: &[u8] = b"progress\0";
-const BACKUP_COMMAND: &[u8] = b"backup\0";
-const SELF_CONTAINED_BACKUP_COMMAND: &[u8] = b"self-contained\0";
+const BACKUP_COMMAND: &[u8] = b"back-up\0";
 /// Linux's limit on the length of a path, including the final NUL.
 const PATH_MAX: usize = 4096;
 /// Large enough for a `losses` request that names the longest possible list of data losses.
@@ -133,11 +133,9 @@ pub(super) fn request_backup(
     broker: UnixStream,
     request: &BackupRequest,
 ) -> Result<BackupReport, BackupErrorKind> {
-    let (to, verb) = (
-        &request.destination,
-        if request.is_self_contained { SELF_CONTAINED_BACKUP_COMMAND } else { BACKUP_COMMAND },
-    );
-    let request = [verb, to.as_os_str().as_bytes(), b"\0"].concat();
+    let BackupRequest { destination: to, options } = request;
+    let digits = [options.link, options.refer_to_bucket].map(|it| b'0' + u8::from(it));
+    let request = [BACKUP_COMMAND, &digits, to.as_os_str().as_bytes(), b"\0"].concat();
     let reply = send_and_await_reply(broker, &request)
         .ok_or_else(|| BackupErrorKind::Interrupted(to.to_owned()))?;
     if let Some(text) = reply.strip_prefix("error ") {
@@ -150,9 +148,9 @@ pub(super) fn request_backup(
             partitions: numbers.next()?.parse().ok()?,
             linked_bytes: numbers.next()?.parse().ok()?,
             copied_bytes: numbers.next()?.parse().ok()?,
-            downloaded_bytes: numbers.next().unwrap_or("0").parse().ok()?,
-            omitted_messages: numbers.next().unwrap_or("0").parse().ok()?,
-            omitted_bytes: numbers.next().unwrap_or("0").parse().ok()?,
+            downloaded_bytes: numbers.next()?.parse().ok()?,
+            omitted_messages: numbers.next()?.parse().ok()?,
+            omitted_bytes: numbers.next()?.parse().ok()?,
             is_inside_data_dir: numbers.next() == Some("1"),
             needs_take_over: numbers.next() == Some("1"),
         })
@@ -223,7 +221,7 @@ pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<ControlCommand> 
             if request.len() > LOSSES_REQUEST_BYTES_MAX {
                 return Err(io::Error::other("too many losses; accept fewer at a time"));
             }
-        } else if request.len() > SELF_CONTAINED_BACKUP_COMMAND.len() + PATH_MAX {
+        } else if request.len() > BACKUP_COMMAND.len() + 2 + PATH_MAX {
             return Err(io::Error::other(format!("the path is longer than {PATH_MAX} bytes")));
         }
     }
@@ -236,13 +234,18 @@ pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<ControlCommand> 
     if request == SCRUB_COMMAND {
         return Ok(ControlCommand::Scrub);
     }
-    let is_self_contained = request.starts_with(SELF_CONTAINED_BACKUP_COMMAND);
-    let verb = if is_self_contained { SELF_CONTAINED_BACKUP_COMMAND } else { BACKUP_COMMAND };
-    let path = request.strip_prefix(verb).and_then(|rest| rest.strip_suffix(b"\0"));
-    let path = path.map(|path| PathBuf::from(OsStr::from_bytes(path)));
-    path.filter(|path| path.is_absolute())
-        .map(|destination| ControlCommand::Backup(BackupRequest { destination, is_self_contained }))
-        .ok_or_else(|| io::Error::other("unknown request; use corelog-broker backup"))
+    parse_backup_request(&request).map(ControlCommand::Backup).ok_or_else(|| {
+        io::Error::other("unknown request; use the corelog-broker of the running broker's release")
+    })
+}
+
+fn parse_backup_request(request: &[u8]) -> Option<BackupRequest> {
+    let arguments = request.strip_prefix(BACKUP_COMMAND)?.strip_suffix(b"\0")?;
+    let (digits, path) = arguments.split_first_chunk()?;
+    let [link, refer_to_bucket] = digits.map(|digit| digit == b'1');
+    let options = BackupOptions::default().link(link).refer_to_bucket(refer_to_bucket);
+    let destination = PathBuf::from(OsStr::from_bytes(path));
+    destination.is_absolute().then_some(BackupRequest { destination, options })
 }
 
 /// Sends the outcome of a backup. A peer that has disconnected misses it, but the outcome is also
@@ -250,18 +253,16 @@ pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<ControlCommand> 
 pub(super) fn send_backup_reply(peer: &UnixStream, outcome: &Result<BackupReport, String>) {
     let reply = match outcome {
         Ok(done) => {
-            let optional = [
+            let numbers = [
+                done.linked_bytes,
+                done.copied_bytes,
                 done.downloaded_bytes,
                 done.omitted_messages,
                 done.omitted_bytes,
                 done.is_inside_data_dir.into(),
                 done.needs_take_over.into(),
             ];
-            let rest = match optional {
-                [0, 0, 0, 0, 0] => String::new(),
-                _ => optional.map(|number| format!(" {number}")).concat(),
-            };
-            format!("ok {} {} {}{rest}\n", done.partitions, done.linked_bytes, done.copied_bytes)
+            format!("ok {}{}\n", done.partitions, numbers.map(|it| format!(" {it}")).concat())
         }
         Err(text) => format!("error {text}\n"),
     };

@@ -157,7 +157,8 @@ impl CommandLine {
         match self.command.full_name {
             "backup" => {
                 settings.backup = self.command_matches().get_one("destination").cloned();
-                settings.self_contained = self.has_switch("self-contained");
+                settings.backup_options.link = self.has_switch("link");
+                settings.backup_options.refer_to_bucket = self.has_switch("refer-to-bucket");
             }
             "scrub" => settings.scrub = true,
             "losses" => {

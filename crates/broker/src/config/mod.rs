@@ -72,8 +72,8 @@ pub struct Settings {
     pub rebuild: Option<corelog::TopicConfig>,
     /// Back up the data directory to this path instead of serving.
     pub backup: Option<PathBuf>,
-    /// Whether the backup includes the evicted segments.
-    pub self_contained: bool,
+    /// The options of the backup.
+    pub backup_options: corelog::backup::BackupOptions,
     /// Restore the data directory from the bucket instead of serving.
     pub restore: bool,
     /// Whether the restore leaves the bucket unmodified.

@@ -98,7 +98,7 @@ pub(super) fn defaults() -> Settings {
         print: false,
         rebuild: None,
         backup: None,
-        self_contained: false,
+        backup_options: Default::default(),
         restore: false,
         read_only: false,
         take_over: None,

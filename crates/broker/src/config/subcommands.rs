@@ -105,17 +105,19 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     },
     Subcommand {
         full_name: "backup",
-        summary: "Write a consistent copy of the data directory",
+        summary: "Write a consistent, verified copy of the data directory",
         details: "A running broker writes the copy with its own options, and keeps serving. \
                   Otherwise this command opens the directory. To restore, start a broker on a copy \
                   of the backup. With tiering, first run `corelog-broker tier take-over` there.",
         examples: "corelog-broker backup --data data monday\n\
-                   corelog-broker backup --config broker.toml --self-contained monday",
+                   corelog-broker backup --config broker.toml --link monday",
         applicable_option_key_patterns: &[DATA_DIR_OPTIONS, "tier", ENGINE_OPTIONS, LOG_OPTIONS],
         args: || vec![
             Arg::new("destination").value_name("DEST").required(true)
                 .value_parser(value_parser!(PathBuf)).help("A new or empty directory"),
-            boolean_flag("self-contained", "Also download the evicted segments, so that the backup needs no bucket"),
+            boolean_flag("link", "Hard-link the sealed segments instead of copying them. The backup then shares their damage"),
+            boolean_flag("refer-to-bucket", "Do not download the evicted segments. The backup loses them when the bucket does"),
+            boolean_flag("self-contained", "The default").hide(true).conflicts_with("refer-to-bucket"),
         ],
     },
     Subcommand {

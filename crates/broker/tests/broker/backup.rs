@@ -5,7 +5,7 @@ mod tiered;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::Shutdown;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -109,7 +109,7 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
         is_done.store(true, Ordering::SeqCst);
         (before, report)
     });
-    assert!(report.contains("copy, partitions: 1") && !report.contains("linked: 0"), "{report}");
+    assert!(report.contains("copy, partitions: 1") && report.contains("linked: 0"), "{report}");
     assert_eq!(fs::metadata(data.join("control.sock")).unwrap().mode() & 0o777, 0o600);
     backup_command(&dir, data.to_str().unwrap(), "copy")
         .run_to_exit()
@@ -128,6 +128,55 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
     client.log_in_with("1.0", &[&token]).expect_ok();
     client.log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
     assert!(program.terminate().contains("not_clean=0"));
+}
+
+#[test]
+fn a_backup_under_load_shows_all_partitions_at_one_instant() {
+    let dir = temp_dir();
+    let launcher = broker_launcher(&dir.path().join("data")).env(PASSWORD_VARIABLE, PASSWORD);
+    let (_program, mut client) = start_and_log_in(launcher);
+    create_test_topic(&mut client, 100, &[]);
+    let is_done = AtomicBool::new(false);
+    let backup = thread::scope(|scope| {
+        scope.spawn(|| {
+            for id in [0, 99].into_iter().cycle().take_while(|_| !is_done.load(Ordering::SeqCst)) {
+                assert_eq!(send(&mut client, &partition_selector(id), &["x"]).status(), 0);
+            }
+        });
+        let backup = backup_command(&dir, "data", "copy").run_to_exit();
+        is_done.store(true, Ordering::SeqCst);
+        backup
+    });
+    backup.assert_success();
+    let (_restored, mut client) = start_with_stored_password(&dir.path().join("copy"));
+    let [first, last] = [0, 99].map(|id| {
+        let body = encode_poll(&ENCODED_CONSUMER, Some(id), PollFrom::Offset(0), 100_000, false);
+        parse_poll(&client.query(100, &body)).messages.len()
+    });
+    assert!(first == last || first == last + 1, "{first} and {last} messages");
+}
+
+#[test]
+fn a_backup_links_the_sealed_segments_on_request() {
+    let dir = temp_dir();
+    let _running = start_broker_with_messages(&dir.path().join("data"), 60);
+    let backup = launcher_without_args().working_dir(&dir).flags("backup --data data --link copy");
+    backup.run_to_exit().assert_success();
+    let segment = dir.path().join("copy/streams/0/topics/0/partitions/0/00000000000000000000.log");
+    assert_eq!(fs::metadata(segment).unwrap().nlink(), 2);
+}
+
+#[test]
+fn a_backup_of_a_flipped_bit_fails_whether_or_not_the_broker_runs() {
+    let dir = temp_dir();
+    let mut running = Some(start_broker_with_messages(&dir.path().join("data"), 60));
+    let segment = dir.path().join("data/streams/0/topics/0/partitions/0/00000000000000000000.log");
+    File::options().write(true).open(segment).unwrap().write_all_at(b"1", 30_000).unwrap();
+    for name in ["online", "offline"] {
+        let backup = backup_command(&dir, "data", name).run_to_exit();
+        backup.assert_code_and_output(1, "it lacks offsets 1 to 1");
+        drop(running.take());
+    }
 }
 
 #[test]
@@ -224,10 +273,10 @@ fn bad_backup_requests_are_refused_and_a_backup_completes_after_its_client_disco
         peer
     };
     let copy = dir.path().join("copy");
-    let whole = format!("backup\0{}\0", copy.display());
+    let whole = format!("back-up\x0000{}\0", copy.display());
     for (bytes, is_closed, why) in [
         (&whole.as_bytes()[..whole.len() - 2], true, "unknown request"),
-        (b"backup\0relative\0", true, "unknown request"),
+        (b"back-up\x0000relative\0", true, "unknown request"),
         (&[b'x'; 10_000], false, "longer than 4096 bytes"),
         (b"back", false, "no complete request within 2s"),
     ] {

@@ -25,7 +25,6 @@ fn every_legacy_flag_means_the_same_as_its_subcommand() {
         ("--backup to", "backup to"),
         ("--data backup --backup=-x", "backup --data backup -- -x"),
         ("--self-contained --backup to --tier ./t", "--tier ./t backup to --self-contained"),
-        ("--backup to --tier ./t", "backup to --tier ./t"),
         ("--scrub", "scrub"),
         ("--losses", "losses"),
         ("--full --timeout 5s --losses", "losses --timeout 5s --full"),
@@ -141,7 +140,7 @@ fn backup_and_restore_subcommands_refuse_a_destination_inside_the_bucket() {
             [(released, "link/x"), (subcommand, "link/x"), (subcommand, "bucket2")].map(
                 |(command, to)| parse_args(&format!("{command} {root}/{to} --tier {root}/bucket")),
             );
-        assert!(old.unwrap().warnings()[0].contains("inside the bucket"));
+        assert!(old.unwrap_err().to_string().contains("inside the bucket"));
         assert!(new.unwrap_err().to_string().contains("inside the bucket"));
         assert!(beside.unwrap().warnings().is_empty());
     }
@@ -195,7 +194,10 @@ fn only_the_help_of_the_server_and_of_print_config_lists_tuning_options() {
         match command.as_str() {
             "" | "print-config" => assert!(lists_tuning, "{command}"),
             "backup" => {
-                assert_eq!(options, ["--self-contained", "--config", "--data", "--tier", "--help"]);
+                assert_eq!(
+                    options,
+                    ["--link", "--refer-to-bucket", "--config", "--data", "--tier", "--help"]
+                );
             }
             _ => assert!(!lists_tuning && options.len() <= 10, "{command}: {options:?}"),
         }

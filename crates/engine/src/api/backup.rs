@@ -11,7 +11,8 @@ use corelog_shard::{ClientLimits, ShardThread};
 
 use crate::api::client::Client;
 use crate::lifecycle::backup::{
-    BackupError, BackupProgress, BackupReport, BackupSettings, Expected, FoundDamage, back_up,
+    BackupError, BackupOptions, BackupProgress, BackupReport, BackupSettings, Expected,
+    FoundDamage, back_up,
 };
 use crate::lifecycle::tier::settings::Tier;
 
@@ -28,16 +29,20 @@ impl Client {
     /// Writes a consistent copy of the data directory to `path`, which must be new or empty, while
     /// appends and polls continue. See [`backup`](crate::backup) for what it contains.
     pub fn backup(&self, path: impl AsRef<Path>) -> Backup {
-        self.backup_expecting(path.as_ref(), false, self.control.tier.as_ref(), Expected::default())
+        self.backup_with(path, BackupOptions::default())
     }
 
-    /// Like [`Client::backup`], but downloads and verifies the evicted segments, so that the backup
-    /// needs no bucket. `tier` is only read, and the engine need not have been opened with it. If
-    /// `tier` is `None`, the backup fails if anything was evicted. If a segment in the bucket is
-    /// damaged, its intact batches are kept, provided that an operator has accepted the loss of the
-    /// damaged ones.
+    /// Like [`Client::backup`], with `options`.
+    pub fn backup_with(&self, path: impl AsRef<Path>, options: BackupOptions) -> Backup {
+        let tier = self.control.tier.as_ref();
+        self.backup_expecting(path.as_ref(), options, tier, Expected::default())
+    }
+
+    /// Like [`Client::backup`], but downloads the evicted segments from `tier`, with which the engine
+    /// need not have been opened. `tier` is only read. If it is `None`, the backup fails if anything
+    /// was evicted.
     pub fn backup_self_contained(&self, path: impl AsRef<Path>, tier: Option<&Tier>) -> Backup {
-        self.backup_expecting(path.as_ref(), true, tier, Expected::default())
+        self.backup_expecting(path.as_ref(), BackupOptions::default(), tier, Expected::default())
     }
 
     /// Returns how far the running backup has come, or `None` if there is none.
@@ -45,18 +50,16 @@ impl Client {
         self.control.backup_lock.progress()
     }
 
-    /// For a replication layer: starts an ordinary or a self-contained backup, and also checks the
-    /// backup against `expected`.
+    /// For a replication layer: starts a backup, and also checks it against `expected`.
     #[doc(hidden)]
     pub fn backup_expecting(
         &self,
         path: &Path,
-        is_self_contained: bool,
+        options: BackupOptions,
         tier: Option<&Tier>,
         expected: Expected,
     ) -> Backup {
-        let settings =
-            BackupSettings { is_self_contained, tier: tier.map(Tier::with_retries), expected };
+        let settings = BackupSettings { options, tier: tier.map(Tier::with_retries), expected };
         let (control, path) = (Arc::clone(&self.control), path.to_owned());
         let Some(running) = control.backup_lock.try_acquire() else {
             return Backup { result_receiver: Err(BackupError::Running) };

@@ -7,12 +7,14 @@
 
 mod holes;
 mod lock;
+mod options;
 mod partition;
 mod progress;
 mod remote;
 mod shortfall;
 
 pub(crate) use lock::{BackupGuard, BackupLock};
+pub use options::BackupOptions;
 pub(crate) use partition::FoundDamage;
 pub use progress::BackupProgress;
 pub(super) use progress::ProgressCounters;
@@ -20,7 +22,6 @@ pub use shortfall::{Expected, Shortfall};
 
 use std::cell::OnceCell;
 use std::fs;
-use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -41,12 +42,16 @@ use super::tier::settings::Tier;
 use crate::catalog::{
     CatalogError, CatalogJobQueue, CatalogModel, CatalogQueueError, CatalogSnapshot, PartitionEntry,
 };
+use crate::data_dir::volumes::Volumes;
 use crate::data_dir::{DataDir, create_dirs, durable, list_dir, proven, sync_dir};
 use crate::lifecycle::reconcile::PartitionReconciler;
 use crate::limits::BUSY_RETRY_DELAY;
 
 /// The maximum number of concurrent snapshot requests. Each one flushes a partition.
 const SNAPSHOTS_IN_FLIGHT_MAX: usize = 64;
+
+/// The backup fails if replication has interrupted this many attempts.
+const ATTEMPTS_MAX: usize = 4;
 
 const INCOMPLETE_MARKER_TEXT: &str =
     "This backup is being written, was interrupted or lacks messages. Do not restore it.\n";
@@ -63,8 +68,7 @@ pub struct BackupReport {
     pub linked_bytes: u64,
     /// Bytes that were copied.
     pub copied_bytes: u64,
-    /// Bytes that were downloaded from the bucket: missing or damaged segments, and for a
-    /// self-contained backup also the evicted ones.
+    /// Bytes that were downloaded from the bucket: evicted, missing or damaged segments.
     pub downloaded_bytes: u64,
     /// The number of evicted messages that are only in the bucket, and not in this backup.
     pub omitted_messages: u64,
@@ -80,8 +84,7 @@ pub struct BackupReport {
 
 /// What a backup must hold, and where it can get what the data directory lacks.
 pub(crate) struct BackupSettings {
-    /// Whether the evicted segments are downloaded instead of omitted.
-    pub(crate) is_self_contained: bool,
+    pub(crate) options: BackupOptions,
     pub(crate) tier: Option<Tier>,
     pub(crate) expected: Expected,
 }
@@ -101,6 +104,19 @@ pub enum BackupError {
     InsideData {
         /// The destination.
         path: PathBuf,
+    },
+    /// The destination's file system is too small. The destination was left empty.
+    #[error(
+        "the backup needs {needed_bytes} bytes in {}, but only {free_bytes} bytes are free",
+        path.display()
+    )]
+    NoSpace {
+        /// The destination.
+        path: PathBuf,
+        /// An estimate of the backup's size.
+        needed_bytes: u64,
+        /// The free space of the destination's file system.
+        free_bytes: u64,
     },
     /// Another backup of this engine is running. Nothing was written.
     #[error("another backup is running; retry when it has finished")]
@@ -126,31 +142,15 @@ pub enum BackupError {
     /// A blocking call was made on a shard's thread. The backup continues.
     #[error("{}", Unavailable::OnShard)]
     OnShard,
-    /// A self-contained backup needs evicted segments, but no object store is configured.
+    /// The backup needs evicted segments, but no object store is configured.
     #[error("{partition} has messages that are only in a bucket, and no tier is configured")]
     NoTier {
         /// The partition.
         partition: PartitionId,
     },
-    /// A self-contained backup could not read from the object store.
+    /// The backup could not read from the object store.
     #[error("the backup failed: {0}; retry when the store is available")]
     Store(#[from] StoreError),
-    /// The bucket has no intact copy of evicted messages that a self-contained backup needs, and
-    /// their loss was not accepted.
-    #[error(
-        "cannot back up offsets {} to {} of {partition}: {object} is missing or damaged; check \
-         the tier's URL, put the object back, or run `corelog-broker losses --full` with the same \
-         --data and --tier to review and accept the loss",
-        offsets.start, offsets.end.saturating_sub(1)
-    )]
-    Object {
-        /// The partition.
-        partition: PartitionId,
-        /// The offsets of the affected messages.
-        offsets: Range<u64>,
-        /// The store's location and the object's key.
-        object: String,
-    },
     /// The data directory lacks messages that were neither deleted nor accepted as lost. Everything else
     /// was saved, and the backup opens once `marker` is removed.
     #[error("the backup is incomplete: {shortfall}. Everything else was saved; to use it anyway, remove {}", marker.display())]
@@ -161,7 +161,7 @@ pub enum BackupError {
         marker: PathBuf,
     },
     /// A replica has deleted or reopened a partition in order to rejoin its cluster, or has
-    /// truncated or repaired one each time it was being copied.
+    /// truncated or repaired one during each attempt.
     #[error(
         "replication has changed this node's partitions during the backup; back up another node, or \
          this one once it is ready"
@@ -186,9 +186,34 @@ pub(crate) fn back_up(
     guard: &BackupGuard,
     damage: &mut FoundDamage,
 ) -> Result<BackupReport, BackupError> {
+    let to = create_destination(reconciler.dir(), to)?;
+    for _ in 0..ATTEMPTS_MAX {
+        match attempt_backup(reconciler, &to, client, jobs, settings, guard, damage) {
+            // Copying only the changed partition again would show it at a later instant.
+            Err(BackupError::Overtaken) if !guard.is_abandoned() => {
+                durable::remove_matching(to.root(), |name| name == names::STREAMS_DIR)?;
+            }
+            result => return result,
+        }
+    }
+    Err(BackupError::Overtaken)
+}
+
+fn attempt_backup(
+    reconciler: &PartitionReconciler,
+    to: &DataDir,
+    client: &Client,
+    jobs: &CatalogJobQueue,
+    settings: &BackupSettings,
+    guard: &BackupGuard,
+    damage: &mut FoundDamage,
+) -> Result<BackupReport, BackupError> {
     let (from, expected) = (reconciler.dir(), &settings.expected);
-    let to = create_destination(from, to)?;
-    let catalog = copy_catalog(jobs)?;
+    let shards = client.shards().clone();
+    // The catalog cannot change between its copy and the instant that the partitions show.
+    let (catalog, barrier) = query_catalog_model(jobs, move |model| {
+        (CatalogSnapshot::from_model(model), shards.raise_snapshot_barrier())
+    })?;
     let mut report = BackupReport {
         path: to.root().to_owned(),
         partitions: catalog.partitions.len(),
@@ -202,29 +227,43 @@ pub(crate) fn back_up(
     };
     let mut shortfall = Shortfall { missing: Vec::new(), warning: expected.warning.clone() };
     let is_cancelled = || jobs.is_closed() || guard.is_abandoned();
-    let (mut is_untiered, store_error) = (false, OnceCell::new());
-    let mut copy_files = || -> Result<(), BackupError> {
-        // Take all snapshots before copying, so that they show nearly the same point in time.
+    let mut is_untiered = false;
+    let store_error = OnceCell::new();
+    let lost_object = OnceCell::new();
+    let copy_files = || -> Result<(), BackupError> {
         let mut snapshots = Vec::with_capacity(catalog.partitions.len());
         for entries in catalog.partitions.chunks(SNAPSHOTS_IN_FLIGHT_MAX) {
             snapshots.extend(take_snapshots(client, entries, |entry| {
                 was_partition_never_used(reconciler, jobs, entry)
             })?);
         }
+        if barrier.is_revoked() {
+            return Err(BackupError::Overtaken);
+        }
+        drop(barrier);
         // Without a partition, nothing shows that tiering is turned off.
         is_untiered = snapshots.iter().any(Option::is_some)
             && snapshots.iter().flatten().all(Snapshot::is_independent_of_bucket);
-        let sizes = snapshots.iter().flatten().map(|it| partition::bytes_to_save(it, settings));
-        guard.progress().restart(sizes.sum());
+        let (mut total_bytes, mut needed_bytes) = (0, 0);
+        for (entry, snapshot) in catalog.partitions.iter().zip(&snapshots) {
+            let Some(snapshot) = snapshot else { continue };
+            let bytes = partition::bytes_to_save(snapshot, settings.options);
+            let is_linked = settings.options.link
+                && device_of(&from.partition_dir(entry.id)) == device_of(to.root());
+            total_bytes += bytes;
+            needed_bytes += bytes - if is_linked { partition::sealed_bytes(snapshot) } else { 0 };
+        }
+        refuse_if_too_large(to, needed_bytes)?;
+        guard.progress().restart(total_bytes);
         for (entry, snapshot) in catalog.partitions.iter().zip(snapshots) {
             let backup = PartitionBackup {
-                client,
                 entry,
                 committed: expected.committed.get(&entry.incarnation).cloned().unwrap_or_default(),
                 from: &from.partition_dir(entry.id),
                 to: &to.partition_dir(entry.id),
                 settings,
                 store_error: &store_error,
+                lost_object: &lost_object,
                 is_cancelled: &is_cancelled,
                 progress: guard.progress(),
             };
@@ -238,7 +277,7 @@ pub(crate) fn back_up(
             shortfall.missing.extend(missing.into_iter().map(|it| (entry.id, it)));
         }
         let mut copier = Copier::new(&is_cancelled);
-        copy_top_level_files(&mut copier, from, &to)?;
+        copy_top_level_files(&mut copier, from, to)?;
         report.copied_bytes += copier.copied_bytes;
         Ok(())
     };
@@ -251,8 +290,8 @@ pub(crate) fn back_up(
         return Err(BackupError::Overtaken);
     }
     copied?;
-    if !settings.is_self_contained && !is_untiered {
-        owner_file::mark_backup_as_non_owner(from, &to)?;
+    if settings.options.refer_to_bucket && !is_untiered {
+        owner_file::mark_backup_as_non_owner(from, to)?;
     }
     report.needs_take_over = to.root().join(OWNER_FILE).exists();
     // What is absent from another directory at that path proves nothing.
@@ -262,12 +301,32 @@ pub(crate) fn back_up(
     if shortfall != Shortfall::default() {
         let store_warning =
             store_error.get().map(|it| format!("the bucket could not be read: {it}"));
-        shortfall.warning = shortfall.warning.or(store_warning);
+        let object_warning = lost_object.get().map(|object| {
+            format!(
+                "{object} is missing or damaged, so check the tier's URL, put the object back, or \
+                 review the loss with `corelog-broker losses --full`"
+            )
+        });
+        shortfall.warning = shortfall.warning.or(store_warning).or(object_warning);
         sync_dir(to.root())?;
         return Err(BackupError::Incomplete { shortfall, marker });
     }
     durable::remove(&marker)?;
     Ok(report)
+}
+
+fn device_of(path: &Path) -> Option<u64> {
+    fs::metadata(path).ok().map(|it| it.dev())
+}
+
+/// Fails unless `needed_bytes` fit into `to`, which is then emptied so that it can be used again.
+fn refuse_if_too_large(to: &DataDir, needed_bytes: u64) -> Result<(), BackupError> {
+    let path = to.root().to_owned();
+    let volume = Volumes::new(Vec::new(), vec![path.clone()]).measure().pop();
+    let Some(volume) = volume.filter(|it| it.free_bytes < needed_bytes) else { return Ok(()) };
+    durable::remove(&to.catalog_path())?;
+    durable::remove(&path.join(INCOMPLETE_BACKUP_FILE))?;
+    Err(BackupError::NoSpace { path, needed_bytes, free_bytes: volume.free_bytes })
 }
 
 /// Whether the existing directory `path` is below `root`, by whatever links or mounts either is named.
@@ -307,18 +366,15 @@ fn resolve_symlinks(path: &Path) -> PathBuf {
     path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
 }
 
-/// Copies the catalog on the catalog's thread. No change is then half applied, and every partition
-/// in the copy has been opened.
-pub(super) fn copy_catalog(jobs: &CatalogJobQueue) -> Result<CatalogSnapshot, BackupError> {
-    query_catalog_model(jobs, CatalogSnapshot::from_model)
-}
-
+/// Reads the catalog on the catalog's thread. No change is then half applied, and every partition in
+/// it has been opened.
 fn query_catalog_model<T: Send + 'static>(
     jobs: &CatalogJobQueue,
-    read: impl Fn(&CatalogModel) -> T + Copy + Send + 'static,
+    read: impl Fn(&CatalogModel) -> T + Clone + Send + 'static,
 ) -> Result<T, BackupError> {
     loop {
         let (done, copy) = oneshot::channel();
+        let read = read.clone();
         match jobs.submit(move |writer| drop(done.send(read(&writer.model())))) {
             Ok(()) => return copy.recv().map_err(|_| BackupError::Closed),
             Err(CatalogQueueError::Busy) => thread::sleep(BUSY_RETRY_DELAY),

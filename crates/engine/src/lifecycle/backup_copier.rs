@@ -6,7 +6,6 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-use corelog_format::checksum::Xxh3Stream;
 use corelog_format::tier::{Found, Walk};
 use corelog_format::{INDEX_ENTRY_LEN, IndexEntry, index_file_name, segment_file_name};
 use corelog_io::{BLOCK, IoError, IoOp};
@@ -14,6 +13,7 @@ use corelog_storage::Snapshot;
 use rustix::fs::OFlags;
 
 use super::backup::ProgressCounters;
+use super::tier::download::first_uncovered_range;
 use crate::catalog::PartitionEntry;
 use crate::data_dir::{create_dirs, proven, read_file_prefix};
 
@@ -40,6 +40,8 @@ pub(super) struct Copier<'a> {
     /// The read buffer. It has one spare block, so that a chunk can be aligned for direct I/O.
     buffer: Vec<u8>,
     is_cancelled: &'a dyn Fn() -> bool,
+    /// Whether sealed segments may be hard links.
+    pub(super) may_link: bool,
     pub(super) hard_linked_bytes: u64,
     pub(super) copied_bytes: u64,
     /// Also receives the bytes, while a file is still being copied.
@@ -62,6 +64,7 @@ impl<'a> Copier<'a> {
         Copier {
             buffer: vec![0; CHUNK_BYTES + BLOCK],
             is_cancelled,
+            may_link: false,
             hard_linked_bytes: 0,
             copied_bytes: 0,
             progress: None,
@@ -71,8 +74,8 @@ impl<'a> Copier<'a> {
     /// Creates the partition directory `to` with the segments of the snapshot of `from`. Sealed
     /// segments that already exist in `to` were downloaded, and are skipped.
     ///
-    /// Damage does not stop it. It is recorded in `snapshot`, and the first offsets of the affected
-    /// segments are returned.
+    /// Each segment is verified in `to`. Damage does not stop the copy. New damage is recorded in
+    /// `snapshot`, and the first offsets of the affected segments are returned.
     pub(super) fn copy_segments(
         &mut self,
         snapshot: &mut Snapshot,
@@ -97,14 +100,16 @@ impl<'a> Copier<'a> {
                 self.copy_index(segment, limit, from, to)?;
             }
             let lost = match copy {
-                Some(FileCopy { bytes, unreadable: None }) if bytes >= len => continue,
                 Some(FileCopy { bytes, .. }) => {
                     self.lost_offsets_in_copy(entry.id.partition, offsets.clone(), bytes, to)?
                 }
                 None => Vec::from([offsets.clone()]),
             };
-            snapshot.set_segment_verified(&offsets, lost);
-            damaged.push(segment);
+            let known = snapshot.missing().into_iter().chain(snapshot.given_up());
+            if first_uncovered_range(&lost, known).is_some() {
+                snapshot.set_segment_verified(&offsets, lost);
+                damaged.push(segment);
+            }
         }
         if end.position == 0 || snapshot.journaled().next().is_some() {
             let path = to.join(segment_file_name(end.next_offset));
@@ -123,8 +128,8 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Copies up to `limit` bytes of a segment, or links it if it has no limit. Returns `None` if
-    /// the file is missing.
+    /// Copies up to `limit` bytes of a segment, or links it if it has no limit and may be linked.
+    /// Returns `None` if the file is missing.
     fn link_or_copy_segment(
         &mut self,
         from: &Path,
@@ -132,7 +137,7 @@ impl<'a> Copier<'a> {
         limit: u64,
     ) -> Result<Option<FileCopy>, IoError> {
         // Linking fails if the destination is on another file system, or on one without hard links.
-        if limit == u64::MAX && proven::hard_link(from, to).is_ok() {
+        if self.may_link && limit == u64::MAX && proven::hard_link(from, to).is_ok() {
             let bytes = fs::metadata(to).map_err(to_io_error(IoOp::Open, to))?.len();
             self.hard_linked_bytes += bytes;
             self.progress.inspect(|progress| progress.add(bytes));
@@ -162,7 +167,9 @@ impl<'a> Copier<'a> {
                 lost.push(range.offsets);
             }
         };
-        self.read_chunks(&path, bytes, |chunk| {
+        // A hard link has the unreadable blocks of its source.
+        let read = |range, consume: ChunkConsumer<'_>| self.read_range(&path, range, consume);
+        copy_around_bad_blocks(bytes, bytes, read, |chunk| {
             walk.feed(chunk, &mut note);
             Ok(())
         })?;
@@ -178,16 +185,6 @@ impl<'a> Copier<'a> {
             self.copied_bytes += batch.len() as u64;
         }
         file.into_inner()?.sync_all()
-    }
-
-    /// Returns the XXH3-64 checksum of a file.
-    pub(super) fn checksum(&mut self, path: &Path) -> Result<u64, IoError> {
-        let mut checksum = Xxh3Stream::default();
-        self.read_chunks(path, u64::MAX, |bytes| {
-            checksum.update(bytes);
-            Ok(())
-        })?;
-        Ok(checksum.finish())
     }
 
     /// Copies up to `limit` bytes of a file, or all of it, with its permissions.

@@ -1,13 +1,15 @@
 //! Online backups.
 
 mod concurrent_changes;
+mod consistency;
+mod verification;
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use corelog::backup::Expected;
+use corelog::backup::{BackupOptions, Expected};
 use corelog::consumers::ConsumerKey;
 use corelog::error::{BackupError, ChangeError, OpenError};
 use corelog::repair::{LossId, accept_loss};
@@ -56,10 +58,10 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
         stop.store(true, Ordering::Relaxed);
     });
     for (round, before, report) in backups {
-        assert!(report.partitions == 3 && report.linked_bytes > 1 << 20, "{report:?}");
+        assert!(report.partitions == 3 && report.copied_bytes > 1 << 20, "{report:?}");
         let password = fs::metadata(report.path.join("root-password")).unwrap();
         assert_eq!((password.len(), password.mode() & 0o777), (6, 0o600));
-        let engine = builder(&report.path, 1).strict_directories(true).open().unwrap();
+        let engine = builder(&report.path, 1).open().unwrap();
         let (opened, restored) = (engine.opened(), engine.client());
         assert!(opened.not_clean.is_empty() && opened.unlisted.is_empty(), "{opened:?}");
         assert_eq!(&*restored.catalog().group(0, 0, 0).unwrap().name, "billing");
@@ -78,7 +80,8 @@ fn truncating_a_hard_linked_segment_does_not_change_the_other_copy() {
     let (data, first, second) = (dir.join("data"), dir.join("first"), dir.join("second"));
     let (_engine, client) = open_replica(&data, 10);
     for backup in [&first, &second] {
-        assert!(client.backup(backup).wait().unwrap().linked_bytes > 2 << 20);
+        let linked = client.backup_with(backup, BackupOptions::default().link(true));
+        assert!(linked.wait().unwrap().linked_bytes > 2 << 20);
     }
     let saved = segment_files(&first);
     let restored = builder(&second, 1).replica(true).open().unwrap();
@@ -95,7 +98,7 @@ fn recovery_copies_a_hard_linked_segment_before_it_becomes_active_again() {
     let dir = fresh_dir("backup_recovery");
     let (data, backup) = (dir.join("data"), dir.join("backup"));
     let (engine, client) = open_replica(&data, 6);
-    client.backup(&backup).wait().unwrap();
+    client.backup_with(&backup, BackupOptions::default().link(true)).wait().unwrap();
     engine.close_blocking().unwrap();
     for lost in ["manifest", "00000000000000000004.log"] {
         fs::remove_file(partition_dir(&data, PARTITION).join(lost)).unwrap();
@@ -201,7 +204,8 @@ fn holes_below_the_committed_start_neither_fail_a_backup_nor_count_as_its_damage
             log.append_stamped(leader_batch_at(0, offset), Ack::Durable).wait().unwrap();
         }
         expected.committed.insert(client.catalog().incarnation(PARTITION).unwrap(), start..14);
-        let backup = client.backup_expecting(&dir.join("backup"), false, None, expected);
+        let backup =
+            client.backup_expecting(&dir.join("backup"), Default::default(), None, expected);
         let backup = backup.wait().unwrap().path;
         assert_eq!(file_names(&partition_dir(&backup, PARTITION), ".damaged"), [""; 0]);
         let restored = builder(&backup, 1).open().unwrap();

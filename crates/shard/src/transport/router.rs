@@ -41,6 +41,7 @@ pub struct Shards {
     /// reach a new partition that reuses a deleted id. See `worker/deletion_epoch.rs`.
     deletion_epoch: Arc<AtomicU64>,
     pub(crate) devices: corelog_storage::Devices,
+    pub(crate) snapshot_barrier: Arc<corelog_storage::SnapshotBarrier>,
 }
 
 /// One shard's receiving endpoint of [`Shards`]. Move it to the shard's thread and build a
@@ -118,6 +119,7 @@ impl Shards {
             handles: handles.into(),
             deletion_epoch: Arc::default(),
             devices: Default::default(),
+            snapshot_barrier: Arc::default(),
         };
         let seats = inboxes
             .into_iter()
@@ -189,9 +191,20 @@ impl Shards {
     /// until the old instance's I/O has ended, and later requests wait for the recovery. If
     /// recovery fails, requests return the failure until a later open succeeds.
     pub fn reopen(&self, partition: PartitionId) -> Call<OpenReport, ControlError> {
+        self.reopen_as(partition, false)
+    }
+
+    /// As [`Shards::reopen`]. If `is_automatic` is set and acknowledged appends are dropped, the next
+    /// flush or else the shutdown reports the fault.
+    pub fn reopen_as(
+        &self,
+        partition: PartitionId,
+        is_automatic: bool,
+    ) -> Call<OpenReport, ControlError> {
         let handle = self.owner_handle(partition);
         handle.call(&handle.open_replies, None, &MailboxRoute, |reply| Request::Reopen {
             partition,
+            is_automatic,
             reply,
         })
     }
@@ -232,6 +245,11 @@ impl Shards {
     pub fn retire(&self, partition: PartitionId) -> Result<(), Unavailable> {
         let epoch = self.deletion_epoch.fetch_add(1, Ordering::AcqRel) + 1;
         self.send_without_reply(partition, Request::MarkPartitionDeleted(partition, epoch))
+    }
+
+    /// See [`corelog_storage::SnapshotBarrier::raise`].
+    pub fn raise_snapshot_barrier(&self) -> corelog_storage::RaisedBarrier {
+        self.snapshot_barrier.raise()
     }
 
     pub(crate) fn deletion_epoch(&self) -> u64 {

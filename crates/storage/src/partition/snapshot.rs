@@ -15,7 +15,6 @@ use corelog_io::task::boxed;
 use corelog_io::{Platform, sort};
 
 use super::files::SealedFile;
-use super::files::snapshot_pins::SnapshotPin;
 use super::{Inner, Partition};
 use crate::batch::{Ack, Answer};
 use crate::condition::{Condition, Operation};
@@ -23,6 +22,8 @@ use crate::consumers::CONSUMERS_FILE;
 use crate::dir::manifest::{MANIFEST_FILE, empty_segment_mark};
 use crate::error::{AppendError, LogError};
 use crate::journal::backlog::BacklogEntry;
+use crate::recover::plan::closed_log_change::ClosedLogChange;
+use crate::snapshot_barrier::{SnapshotBarrier, SnapshotPin, StateAtBarrier};
 
 /// A durable prefix of a log, with its consumer offsets. Until this is dropped, the partition refuses
 /// to trim, truncate or reset, so the bytes of that prefix stay in their files, unless the holder
@@ -276,15 +277,40 @@ fn subtract(ranges: &mut Vec<Range<u64>>, covered: &Range<u64>) {
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
+    /// Records the state for [`Partition::snapshot`], unless it was recorded for this `instant` of
+    /// `barrier`. While the barrier is raised, call this before every request.
+    #[cold]
+    pub fn pass_barrier(&self, barrier: &SnapshotBarrier, instant: u64) {
+        let inner = &self.inner;
+        if inner.files.snapshot_pin.borrow().barrier_instant == instant {
+            return;
+        }
+        let are_offsets_read = inner.check_allowed(Operation::Backup).is_ok();
+        let state = StateAtBarrier {
+            end_offset: self.watermarks().appended(),
+            last_timestamp: inner.appender.borrow().appended_end().last_timestamp,
+            visible_start_offset: inner.view.visible_start.get(),
+            consumer_offsets: are_offsets_read.then(|| inner.consumer_offsets.entries()),
+            bucket_manifest: inner.view.remote.as_ref().map(|it| it.manifest.borrow().clone()),
+            pin: barrier.pin(),
+        };
+        inner.files.snapshot_pin.borrow_mut().add_barrier(instant, Rc::new(state));
+    }
+
     /// Flushes what was appended before the call and describes the durable prefix. If the flush fails,
     /// as on a poisoned partition, that is what was durable before. A log with holes has a snapshot too,
     /// so that the rest can be saved; the caller must check [`Snapshot::missing`].
+    ///
+    /// While a barrier that the partition has [passed](Partition::pass_barrier) is raised, the snapshot
+    /// omits the appends, commits and trims that followed it.
     ///
     /// # Errors
     /// The partition's condition refuses [`Operation::Backup`].
     pub fn snapshot(&self) -> impl Future<Output = Result<Snapshot, LogError>> + use<P, A> {
         let inner = Rc::clone(&self.inner);
         let pin = inner.files.snapshot_pin.borrow_mut().add();
+        let barrier = inner.files.snapshot_pin.borrow().state_at_barrier.clone();
+        let barrier = barrier.filter(|it| it.pin.strong_count() > 0);
         // The consumer offsets are read before the flush, so that none is beyond the durable
         // prefix.
         let offsets =
@@ -349,6 +375,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 is_independent_of_bucket: inner.files.is_independent_of_bucket(),
                 pin,
             };
+            if let Some(state) = barrier {
+                boxed(inner.rewind_to_barrier(&mut snapshot, &state)).await?;
+                inner.files.snapshot_pin.borrow_mut().state_at_barrier = None;
+            }
             boxed(inner.compare_with_files(&mut snapshot)).await?;
             Ok(snapshot)
         }
@@ -356,6 +386,38 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
+    /// Removes from `snapshot` what has changed since the partition had `state`.
+    async fn rewind_to_barrier(
+        &self,
+        snapshot: &mut Snapshot,
+        state: &StateAtBarrier,
+    ) -> Result<(), LogError> {
+        let end = state.end_offset;
+        snapshot.visible_start_offset = state.visible_start_offset;
+        if let Some(offsets) = &state.consumer_offsets {
+            snapshot.consumer_offsets.clone_from(offsets);
+        }
+        snapshot.batches_only_in_journal.retain(|batch| batch.end_offset() <= end);
+        if end >= snapshot.end().next_offset {
+            return Ok(());
+        }
+        let mut mark = empty_segment_mark(end, state.last_timestamp);
+        if self.view.segments.borrow().segment_containing(end) != Some(end) {
+            match boxed(self.files.plan_truncation(end)).await? {
+                ClosedLogChange::Truncate(found)
+                | ClosedLogChange::TruncateDamaged { intact_end: Some(found), .. } => mark = found,
+                // The file is missing, which the comparison with the files reports.
+                _ => {}
+            }
+        }
+        snapshot.manifest.mark = mark;
+        snapshot.missing_offset_ranges.push(mark.next_offset..end);
+        snapshot.bucket_manifest.clone_from(&state.bucket_manifest);
+        snapshot.sealed_base_offsets.retain(|segment| *segment < mark.segment);
+        snapshot.damaged_segment_base_offsets.retain(|segment| *segment <= mark.segment);
+        Ok(())
+    }
+
     /// Finds the offset ranges that the files of `snapshot` should hold but do not. New damage is
     /// recorded in the snapshot and in the partition.
     async fn compare_with_files(&self, snapshot: &mut Snapshot) -> Result<(), AppendError> {
@@ -408,7 +470,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             }
         }
         snapshot.sealed_base_offsets = snapshot.sealed_extents.keys().copied().collect();
-        snapshot.missing_offset_ranges = holes;
+        snapshot.missing_offset_ranges.extend(holes);
         Ok(())
     }
 

@@ -161,7 +161,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
 impl<P: Platform> LogFiles<P> {
     /// Plans the truncation of the log at `offset`, which must be above the log's start.
-    async fn plan_truncation(&self, offset: u64) -> Result<ClosedLogChange, LogError> {
+    pub(super) async fn plan_truncation(&self, offset: u64) -> Result<ClosedLogChange, LogError> {
         let holding = |offset| self.segments.borrow().segment_containing(offset);
         let (segment, begins_segment) = (holding(offset - 1), holding(offset) == Some(offset));
         let hint = match segment {

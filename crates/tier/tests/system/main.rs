@@ -4,7 +4,12 @@
 #[path = "../tier/support.rs"]
 mod support;
 
-use corelog_testkit::small_disk;
+mod snapshots;
+
+use std::fs;
+use std::process::Command;
+
+use corelog_testkit::small_disk::{self, run_command};
 use corelog_testkit::wait::until;
 use corelog_tier::Store;
 
@@ -67,4 +72,44 @@ fn an_active_segment_is_evicted_before_a_small_disk_fills_up() {
     append(&client, PARTITION, 0..88, 1);
     wait_for_evicted_segments(&client, 1);
     assert_messages(&client, PARTITION, 0..88, 1);
+}
+
+#[test]
+fn a_restore_onto_a_mounted_volume_survives_a_power_cut() {
+    for (point, is_retry) in [("streams", true), ("streams", false), ("streams/0/topics", false)] {
+        let fixture = Fixture::with_evicted_segments();
+        let (disk, mounted) = small_disk::mount_ext4(&fixture.path(""), 48);
+        let point = fixture.path("new").join(point);
+        let bind = || run_command(Command::new("mount").arg("--bind").arg(&disk).arg(&point));
+        let unbind = || run_command(Command::new("umount").arg("--lazy").arg(&point));
+        fs::create_dir_all(&point).unwrap();
+        if is_retry {
+            fs::write(fixture.path("new/RESTORE-INCOMPLETE"), "").unwrap();
+        }
+        bind();
+        let restored = corelog::tier::restore(fixture.path("new"), &fixture.tier()).unwrap();
+        let end = restored.partitions[0].1.as_ref().unwrap().end;
+        mounted.cut_power();
+        unbind();
+        mounted.remount();
+        bind();
+        let (engine, client) = fixture.open("new");
+        assert_messages(&client, PARTITION, 0..end, 1);
+        append(&client, PARTITION, end..end + 1, 2);
+        engine.close_blocking().unwrap();
+        unbind();
+    }
+}
+
+#[test]
+fn a_backup_that_does_not_fit_is_refused_before_it_copies() {
+    let fixture = Fixture::new();
+    let (disk, _mounted) = small_disk::mount_tmpfs(&fixture.path(""), 2);
+    let (_engine, client) = fixture.open("data");
+    create_orders_topic(&client, 1, 1 << 20);
+    append(&client, PARTITION, 0..13, 1);
+    wait_for_evicted_segments(&client, 3);
+    let error = client.backup(&disk).wait().unwrap_err().to_string();
+    assert!(error.contains("bytes are free"), "{error}");
+    assert_eq!(fs::read_dir(&disk).unwrap().count(), 0);
 }

@@ -8,6 +8,7 @@ mod rate_limits;
 use std::net::TcpListener;
 use std::time::Duration;
 
+use corelog::backup::BackupOptions;
 use corelog::error::{OpenError, PollError, storage};
 use corelog::tier::Tier;
 use corelog::{Ack, BatchBuilder, Message, PartitionId, Poll, TopicConfig};
@@ -157,7 +158,10 @@ fn an_engine_opened_on_a_backup_reads_the_bucket_but_does_not_modify_it() {
     create_orders_topic(&client, 1, 1 << 20);
     append(&client, PARTITION, 0..10, 1);
     wait_for_evicted_segments(&client, 2);
-    client.backup(fixture.path("copy")).wait().unwrap();
+    client
+        .backup_with(fixture.path("copy"), BackupOptions::default().refer_to_bucket(true))
+        .wait()
+        .unwrap();
     let elsewhere = Fixture::new();
     let (misdirected, copied) = open_with_client(fixture.builder("copy").tier(elsewhere.tier()));
     wait_for_tier_status(&copied, "refused", |it| it.errors > 0);

@@ -33,7 +33,7 @@ async fn a_planned_deletion_is_dropped_if_the_catalog_or_consumer_offsets_change
     for level in [FeatureLevel::One, FeatureLevel::Two] {
         let mut node = node_with_six_batches().await;
         node.store.state().level = level;
-        let (partition, consumer) = (node.partition(), Consumer { is_group: false, id: 1 });
+        let (partition, consumer) = (node.partition(), Consumer::Numbered(1));
         let offset = |offset| Command::Offsets(vec![(partition, consumer, Some(offset))]);
         let outdated = plan_deletion(&node).await;
         node.change_catalog(1, |catalog| catalog.create_stream("other")).await;
@@ -152,7 +152,7 @@ async fn a_backup_of_a_stopped_node_has_a_start_that_is_later_than_its_checkpoin
     let open = |dir| Engine::builder(dir).shards(1).pin(false).huge_pages(false).open().unwrap();
     let stopped = open(&data);
     let expected = crate::expected_in_backup(&data, &stopped.client(), None);
-    stopped.client().backup_expecting(&backup, false, None, expected).await.unwrap();
+    stopped.client().backup_expecting(&backup, Default::default(), None, expected).await.unwrap();
     let restored = open(&backup);
     let first = restored.client().poll(PARTITION_ID, Poll::first()).await.unwrap().first_offset();
     assert_eq!(first, Some(3));

@@ -56,7 +56,10 @@ fn run_script(script: &Script, dir: &Path) -> BoxResult {
                 log.set_visible(offset).wait()?;
                 client.trim_to(PARTITION, offset).wait()?;
             }
-            ReplicaStep::Backup => _ = client.backup(dir.join("backup")).wait()?,
+            ReplicaStep::Backup => {
+                let options = corelog::backup::BackupOptions::default().link(true);
+                client.backup_with(dir.join("backup"), options).wait()?;
+            }
         }
         println!("{step:?}");
         io::stdin().read_line(&mut String::new())?;

@@ -1,25 +1,19 @@
-//! Backs up one partition, and starts again if replication changes its log meanwhile. All functions
-//! block.
+//! Backs up one partition. All functions block.
 
 use std::cell::OnceCell;
-use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
-use corelog_io::IoOp;
 use corelog_io::store::StoreError;
 use corelog_shard::{Client, PartitionId};
 use corelog_storage::Snapshot;
 
 use super::progress::ProgressCounters;
 use super::remote::{PartitionDownload, bucket_only_size};
-use super::{BackupError, BackupReport, BackupSettings, await_snapshot};
+use super::{BackupError, BackupOptions, BackupReport, BackupSettings};
 use crate::catalog::PartitionEntry;
 use crate::data_dir::sync_dir;
-use crate::lifecycle::backup_copier::{Copier, to_io_error, write_new_file};
-
-/// The backup fails if replication has interrupted this many copies of one partition.
-const COPY_ATTEMPTS_MAX: usize = 4;
+use crate::lifecycle::backup_copier::{Copier, write_new_file};
 
 /// The segments in which a backup has found damage that their partitions may not know of.
 #[derive(Default)]
@@ -36,7 +30,6 @@ impl FoundDamage {
 }
 
 pub(super) struct PartitionBackup<'a> {
-    pub(super) client: &'a Client,
     pub(super) entry: &'a PartitionEntry,
     /// The offsets that a replication layer has committed.
     pub(super) committed: Range<u64>,
@@ -45,15 +38,21 @@ pub(super) struct PartitionBackup<'a> {
     pub(super) settings: &'a BackupSettings,
     /// Why the store could not fill a hole. The backup then waits for it no more.
     pub(super) store_error: &'a OnceCell<StoreError>,
+    /// The first object that lacked messages.
+    pub(super) lost_object: &'a OnceCell<String>,
     pub(super) is_cancelled: &'a dyn Fn() -> bool,
     pub(super) progress: &'a ProgressCounters,
 }
 
 /// Estimates the bytes that the backup of `snapshot` links, copies and downloads.
-pub(super) fn bytes_to_save(snapshot: &Snapshot, settings: &BackupSettings) -> u64 {
-    let sealed = snapshot.sealed().iter().filter_map(|it| snapshot.sealed_extent(*it));
-    let evicted = settings.is_self_contained.then(|| bucket_only_size(snapshot).bytes);
-    sealed.map(|(_, len)| len).chain(evicted).sum::<u64>() + snapshot.end().position
+pub(super) fn bytes_to_save(snapshot: &Snapshot, options: BackupOptions) -> u64 {
+    let evicted = if options.refer_to_bucket { 0 } else { bucket_only_size(snapshot).bytes };
+    let journaled: u64 = snapshot.journaled().map(|batch| batch.len() as u64).sum();
+    evicted + sealed_bytes(snapshot) + snapshot.end().position + journaled
+}
+
+pub(super) fn sealed_bytes(snapshot: &Snapshot) -> u64 {
+    snapshot.sealed().iter().filter_map(|it| snapshot.sealed_extent(*it)).map(|(_, len)| len).sum()
 }
 
 impl PartitionBackup<'_> {
@@ -65,27 +64,17 @@ impl PartitionBackup<'_> {
         report: &mut BackupReport,
         damage: &mut FoundDamage,
     ) -> Result<Vec<Range<u64>>, BackupError> {
-        let id = self.entry.id;
-        for _ in 0..COPY_ATTEMPTS_MAX {
-            if snapshot.revocation_check()() {
-                snapshot = await_snapshot(self.client, id, self.client.snapshot(id))?;
-            }
-            let (is_revoked, mut total) = (snapshot.revocation_check(), report.clone());
-            let is_cancelled = || (self.is_cancelled)() || is_revoked();
-            let copied = self.copy(&mut snapshot, &is_cancelled, &mut total);
-            if is_revoked() {
-                // The copy may mix the log's bytes from before and after the change.
-                fs::remove_dir_all(self.to).map_err(to_io_error(IoOp::Remove, self.to))?;
-                continue;
-            }
-            damage.0.extend(copied?.into_iter().map(|segment| (id, segment)));
-            *report = total;
-            return Ok(snapshot.missing());
+        let is_revoked = snapshot.revocation_check();
+        let copied = self.copy(&mut snapshot, &|| (self.is_cancelled)() || is_revoked(), report);
+        if is_revoked() {
+            // The copy may mix the log's bytes from before and after the change.
+            return Err(BackupError::Overtaken);
         }
-        Err(BackupError::Overtaken)
+        damage.0.extend(copied?.into_iter().map(|segment| (self.entry.id, segment)));
+        Ok(snapshot.missing())
     }
 
-    /// Makes one attempt. Returns the segments in which it has found damage.
+    /// Returns the segments in which it has found damage.
     fn copy(
         &self,
         snapshot: &mut Snapshot,
@@ -94,16 +83,18 @@ impl PartitionBackup<'_> {
     ) -> Result<Vec<u64>, BackupError> {
         let mut copier = Copier::new(is_cancelled);
         copier.progress = Some(self.progress);
+        copier.may_link = self.settings.options.link;
         snapshot.set_committed(&self.committed);
         let download = PartitionDownload {
             store: self.settings.tier.as_ref().map(|tier| &*tier.store),
             entry: self.entry,
             destination_dir: self.to,
+            lost_object: self.lost_object,
             is_cancelled,
             progress: self.progress,
         };
         let known = download.store.and_then(|_| download.known_manifest(snapshot, self.from));
-        if self.settings.is_self_contained {
+        if !self.settings.options.refer_to_bucket {
             report.downloaded_bytes +=
                 download.download_missing_or_damaged_segments(snapshot, self.from, &mut copier)?;
         }

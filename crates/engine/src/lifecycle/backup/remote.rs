@@ -1,6 +1,7 @@
 //! Counts or downloads the part of a snapshot that is only in the bucket. All functions block, and
 //! none writes to the bucket.
 
+use std::cell::OnceCell;
 use std::fs::{self, File};
 use std::io;
 use std::iter::once;
@@ -126,13 +127,16 @@ pub(super) struct PartitionDownload<'a> {
     pub(super) entry: &'a PartitionEntry,
     /// The partition's directory in the backup.
     pub(super) destination_dir: &'a Path,
+    /// Receives the name of the first object that lacks messages.
+    pub(super) lost_object: &'a OnceCell<String>,
     pub(super) is_cancelled: &'a dyn Fn() -> bool,
     pub(super) progress: &'a ProgressCounters,
 }
 
 impl PartitionDownload<'_> {
     /// Downloads the published segments whose files in `from` are missing or damaged, and returns
-    /// the bytes downloaded. Afterwards `snapshot` no longer refers to the bucket.
+    /// the bytes downloaded. Afterwards `snapshot` no longer refers to the bucket, and counts what
+    /// the bucket lacks as missing.
     pub(super) fn download_missing_or_damaged_segments(
         &self,
         snapshot: &mut Snapshot,
@@ -143,22 +147,25 @@ impl PartitionDownload<'_> {
         let unlisted = self.fetch_segment_list(evicted_offsets_not_in_manifest(snapshot))?;
         let (mut bytes, mut unordered_end) = (0, 0);
         let known = self.known_manifest(snapshot, from);
-        let segments = || published_segments(snapshot, known.as_ref()).chain(&unlisted);
-        let listed = segments().map(|segment| segment.base..segment.end);
-        if let Some(hole) =
-            first_uncovered_range(&[snapshot.evicted()], listed.chain(snapshot.given_up()))
-        {
-            return Err(self.object_error(&manifest_key(self.entry.incarnation), hole));
+        let published = published_segments(snapshot, known.as_ref()).copied();
+        let segments = Vec::from_iter(published.chain(unlisted));
+        let listed = segments.iter().map(|segment| segment.base..segment.end);
+        let evicted = [snapshot.evicted()];
+        if first_uncovered_range(&evicted, listed.chain(snapshot.given_up())).is_some() {
+            self.note_lost_object(&manifest_key(self.entry.incarnation));
         }
-        for segment in &segments().copied().collect::<Vec<_>>() {
+        let damaged = snapshot.missing();
+        // Each evicted offset is missing until it has been downloaded.
+        snapshot.set_verified(&evicted[0], evicted.to_vec());
+        for segment in &segments {
             let local = local_base_offsets_within(snapshot, segment);
             let path = from.join(segment_file_name(segment.base));
-            // Use the bucket's object instead of a local file with a wrong checksum, unless the
-            // file is longer: it may then hold batches that the object lacks.
+            // Use the bucket's object instead of a local file that is known to be damaged, unless
+            // the file is longer: it may then hold batches that the object lacks.
             let is_replaced = local == [segment.base]
                 && self.store.is_some()
                 && !fs::metadata(&path).is_ok_and(|file| file.len() > segment.bytes)
-                && copier.checksum(&path).ok() != Some(segment.checksum);
+                && damaged.iter().any(|it| it.start < segment.end && segment.base < it.end);
             let Some(end) = bucket_only_prefix_end_offset(snapshot, segment)
                 .or(is_replaced.then_some(segment.end))
             else {
@@ -173,24 +180,20 @@ impl PartitionDownload<'_> {
             let beyond = |lost: &[Range<u64>], other: &[Range<u64>]| {
                 first_uncovered_range(lost, other.iter().cloned().chain(snapshot.given_up()))
             };
-            // If both the local file and the bucket's object are damaged, use the one that holds
-            // every intact message of the other. Fail if neither does.
-            let mut lost_here = Vec::new();
+            // If both the local file and the bucket's object are damaged, keep the local file
+            // unless the object has messages that it lacks.
             if is_replaced
                 && !object.lost_offsets.is_empty()
                 && let Some(lost) = self.offsets_lost_locally(segment, from, copier)
+                && beyond(&lost, &object.lost_offsets).is_none()
             {
-                if beyond(&lost, &object.lost_offsets).is_none() {
-                    fs::remove_file(&copy).map_err(to_io_error(IoOp::Remove, &copy))?;
-                    snapshot.set_verified(&(segment.base..segment.end), lost);
-                    continue;
-                }
-                lost_here = lost;
+                fs::remove_file(&copy).map_err(to_io_error(IoOp::Remove, &copy))?;
+                snapshot.set_verified(&(segment.base..segment.end), lost);
+                continue;
             }
-            if let Some(lost) = beyond(&object.lost_offsets, &lost_here) {
-                return Err(
-                    self.object_error(&segment.key(self.entry.incarnation, FileKind::Log), lost)
-                );
+            if beyond(&object.lost_offsets, &[]).is_some() {
+                self.note_lost_object(&segment.key(self.entry.incarnation, FileKind::Log));
+                snapshot.set_segment_verified(&(segment.base..end), object.lost_offsets.clone());
             }
             let index: Vec<u8> = object.index.iter().flat_map(IndexEntry::encode).collect();
             write_new_file(&self.destination_dir.join(index_file_name(segment.base)), &index)?;
@@ -217,7 +220,8 @@ impl PartitionDownload<'_> {
         })
     }
 
-    /// Reads the bucket's manifest and returns the segments that cover `offsets`.
+    /// Reads the bucket's manifest and returns the segments that cover `offsets`, or none if it
+    /// does not cover them.
     fn fetch_segment_list(&self, offsets: Range<u64>) -> Result<Vec<RemoteSegment>, BackupError> {
         if offsets.is_empty() {
             return Ok(Vec::new());
@@ -228,8 +232,8 @@ impl PartitionDownload<'_> {
                 Ok(found(self.require_object_store()?.get(&key).await)?)
             })?
             .and_then(|(bytes, _)| RemoteManifest::decode(&bytes, self.entry.incarnation).ok())
-            .filter(|m| !m.is_ended && m.start <= offsets.start && m.end() >= offsets.end)
-            .ok_or_else(|| self.object_error(&key, offsets.clone()))?;
+            .filter(|m| !m.is_ended && m.start <= offsets.start && m.end() >= offsets.end);
+        let Some(stored) = stored else { return Ok(Vec::new()) };
         Ok(stored.from(offsets.start).iter().filter(|s| s.base < offsets.end).copied().collect())
     }
 
@@ -301,8 +305,8 @@ impl PartitionDownload<'_> {
         self.store.ok_or(BackupError::NoTier { partition: self.entry.id })
     }
 
-    fn object_error(&self, key: &str, offsets: Range<u64>) -> BackupError {
-        let object = format!("{}/{key}", self.store.map_or("", |store| store.location()));
-        BackupError::Object { partition: self.entry.id, offsets, object }
+    fn note_lost_object(&self, key: &str) {
+        let location = self.store.map_or("", |store| store.location());
+        self.lost_object.get_or_init(|| format!("{location}/{key}"));
     }
 }

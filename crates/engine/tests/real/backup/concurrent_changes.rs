@@ -29,8 +29,14 @@ fn start_stalled_backup(client: &Client, dir: &Path) -> (Backup, BlockingFile) {
     let index = partition_dir(&dir.join("data"), PARTITION).join(index_file_name(0));
     until("the index", || index.exists(), |exists| *exists);
     let (stall, backup) = (BlockingFile::replace(&index), client.backup(dir.join("backup")));
-    until("the first segment", || segment_path(&dir.join("backup"), 0).exists(), |it| *it);
+    wait_until_copied(dir, 0);
     (backup, stall)
+}
+
+/// Waits until the backup has the sealed `segment`. Its next step is to open the segment's index.
+fn wait_until_copied(dir: &Path, segment: u64) {
+    let len = |name| fs::metadata(segment_path(&dir.join(name), segment)).ok().map(|it| it.len());
+    until("the segment's copy", || ["data", "backup"].map(len), |[source, copy]| source == copy);
 }
 
 fn damaged_segments(client: &Client) -> usize {
@@ -147,8 +153,7 @@ fn a_backup_fails_once_replication_has_interrupted_four_copies_of_a_partition() 
                 let index = source.join(index_file_name(4 * attempt));
                 until("the index", || index.exists(), |exists| *exists);
                 stall = BlockingFile::replace(&index);
-                let copy = segment_path(&dir.join("backup"), 4 * attempt);
-                until("the next attempt", || copy.exists(), |exists| *exists);
+                wait_until_copied(&dir, 4 * attempt);
             }
         }
         drop(stall);

@@ -1,50 +1,51 @@
 //! The claims of snapshots on a log's files.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
-/// One snapshot's claim, which lasts until it is dropped or revoked. Other threads use it too.
-#[derive(Debug, Default)]
-pub(crate) struct SnapshotPin {
-    is_revocable: AtomicBool,
-    is_revoked: AtomicBool,
-}
-
-impl SnapshotPin {
-    pub(crate) fn make_revocable(&self) {
-        self.is_revocable.store(true, Ordering::SeqCst);
-    }
-
-    pub(crate) fn is_revoked(&self) -> bool {
-        self.is_revoked.load(Ordering::SeqCst)
-    }
-}
+use crate::snapshot_barrier::{SnapshotPin, StateAtBarrier};
 
 /// The claims on one log.
 #[derive(Clone, Default)]
-pub(crate) struct SnapshotPins(Vec<Weak<SnapshotPin>>);
+pub(crate) struct SnapshotPins {
+    pins: Vec<Weak<SnapshotPin>>,
+    /// The instant of the last barrier that the log has passed.
+    pub(crate) barrier_instant: u64,
+    /// The log's state at that barrier, until a snapshot has used it.
+    pub(crate) state_at_barrier: Option<Rc<StateAtBarrier>>,
+}
 
 impl SnapshotPins {
     pub(crate) fn add(&mut self) -> Arc<SnapshotPin> {
         let pin = Arc::default();
-        self.0.retain(|pin| pin.strong_count() > 0);
-        self.0.push(Arc::downgrade(&pin));
+        self.push(Arc::downgrade(&pin));
         pin
     }
 
+    pub(crate) fn add_barrier(&mut self, instant: u64, state: Rc<StateAtBarrier>) {
+        self.push(state.pin.clone());
+        self.barrier_instant = instant;
+        self.state_at_barrier = Some(state);
+    }
+
+    fn push(&mut self, pin: Weak<SnapshotPin>) {
+        self.pins.retain(|pin| pin.strong_count() > 0);
+        self.pins.push(pin);
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.iter().all(|pin| pin.strong_count() == 0)
+        self.pins.iter().all(|pin| pin.strong_count() == 0)
     }
 
     pub(crate) fn are_all_revocable(&self) -> bool {
-        self.0.iter().filter_map(Weak::upgrade).all(|pin| pin.is_revocable.load(Ordering::SeqCst))
+        self.pins.iter().filter_map(Weak::upgrade).all(|pin| pin.is_revocable())
     }
 
     /// Ends every claim. Call it before changing a file, so that a holder that has read changed
     /// bytes finds its claim revoked afterwards.
     pub(crate) fn revoke_all(&mut self) {
-        for pin in self.0.drain(..).filter_map(|pin| pin.upgrade()) {
-            pin.is_revoked.store(true, Ordering::SeqCst);
+        for pin in self.pins.drain(..).filter_map(|pin| pin.upgrade()) {
+            pin.revoke();
         }
     }
 }

@@ -4,6 +4,7 @@
 use std::fs;
 
 use corelog::Bytes;
+use corelog::backup::BackupOptions;
 use corelog::format::tier::RemoteCatalog;
 use corelog::tier::restore;
 use corelog_testkit::wait::until;
@@ -55,7 +56,10 @@ fn neither_a_backup_nor_a_former_owner_reclaims_the_bucket() {
     let fixture = Fixture::with_evicted_segments();
     let (engine, client) = fixture.open("data");
     wait_for_catalog_upload(&client);
-    client.backup(fixture.path("backup")).wait().unwrap();
+    client
+        .backup_with(fixture.path("backup"), BackupOptions::default().refer_to_bucket(true))
+        .wait()
+        .unwrap();
     engine.close_blocking().unwrap();
     let former = fixture.bucket_catalog_bytes();
     put_or_delete_bucket_catalog(&fixture, None);

@@ -90,7 +90,7 @@ fn damaged_objects_are_replaced_from_local_files() {
     block_on(fixture.store.delete(&segment_object_key(&fixture, 8))).unwrap();
     back_up(&fixture, "whole").unwrap();
     corrupt_local_file(&fixture, 6);
-    assert!(back_up(&fixture, "refused").unwrap_err().contains("offsets 5 to 5"));
+    assert!(back_up(&fixture, "refused").unwrap_err().contains("offsets 6 to 6"));
     assert_messages(&upload_and_restore(&fixture, "old").1, PARTITION, 0..13, 1);
 }
 

@@ -3,6 +3,7 @@
 use std::fs;
 
 use corelog::Poll;
+use corelog::backup::BackupOptions;
 use corelog::error::BackupError;
 use corelog_testkit::wait::until;
 use corelog_tier::ObjectStore;
@@ -28,16 +29,18 @@ fn fixture_with_evicted_messages() -> Fixture {
 }
 
 #[test]
-fn a_self_contained_backup_includes_the_evicted_segments_that_a_plain_one_omits() {
+fn a_self_contained_backup_includes_the_evicted_segments_that_a_referring_one_omits() {
     let fixture = Fixture::new();
     let (_engine, client) = fixture.open("data");
     create_orders_topic(&client, 1, 5 << 20);
     append(&client, PARTITION, 0..42, 1);
     wait_for_evicted_segments(&client, 2);
-    let plain = client.backup(fixture.path("plain")).wait().unwrap();
+    let plain = client
+        .backup_with(fixture.path("plain"), BackupOptions::default().refer_to_bucket(true))
+        .wait()
+        .unwrap();
     assert_eq!((plain.omitted_messages, plain.omitted_bytes >> 20), (40, 10));
-    let whole = client.backup_self_contained(fixture.path("whole"), Some(&fixture.tier()));
-    let whole = whole.wait().unwrap();
+    let whole = client.backup(fixture.path("whole")).wait().unwrap();
     assert_eq!((whole.omitted_messages, whole.downloaded_bytes), (0, plain.omitted_bytes));
 
     let (engine, copy) = open_with_client(fixture.builder("whole"));
@@ -60,7 +63,14 @@ fn a_backup_counts_and_downloads_segments_that_only_the_bucket_lists() {
     let fixture = fixture_with_evicted_messages();
     fs::remove_file(fixture.path(PARTITION_DIR).join("tier-manifest")).unwrap();
     let (_engine, client) = open_with_client(fixture.builder("data"));
-    assert_eq!(client.backup(fixture.path("plain")).wait().unwrap().omitted_messages, 8);
+    assert_eq!(
+        client
+            .backup_with(fixture.path("plain"), BackupOptions::default().refer_to_bucket(true))
+            .wait()
+            .unwrap()
+            .omitted_messages,
+        8
+    );
     client.backup_self_contained(fixture.path("whole"), Some(&fixture.tier())).wait().unwrap();
     let (_copy, copy) = open_with_client(fixture.builder("whole"));
     assert_messages(&copy, PARTITION, 0..10, 1);
@@ -152,6 +162,45 @@ fn a_backup_counts_only_the_retained_messages_that_it_leaves_to_the_bucket() {
     let fixture = fixture_with_evicted_messages();
     let (_engine, client) = fixture.open("data");
     client.delete_before(PARTITION, 3).wait().unwrap();
-    let report = client.backup(fixture.path("plain")).wait().unwrap();
+    let report = client
+        .backup_with(fixture.path("plain"), BackupOptions::default().refer_to_bucket(true))
+        .wait()
+        .unwrap();
     assert_eq!((report.omitted_messages, report.omitted_bytes >> 20), (5, 1));
+}
+
+#[test]
+fn a_backup_outlives_the_retention_of_its_source() {
+    let fixture = fixture_with_evicted_messages();
+    let (_engine, client) = fixture.open("data");
+    let report = client.backup(fixture.path("backup")).wait().unwrap();
+    assert_eq!((report.omitted_messages, report.needs_take_over), (0, false));
+    client.delete_before(PARTITION, 9).wait().unwrap();
+    let (_copy, copy) = open_with_client(fixture.builder("backup"));
+    assert_messages(&copy, PARTITION, 0..10, 1);
+}
+
+#[test]
+fn a_backup_keeps_everything_else_if_an_object_is_lost() {
+    let fixture = fixture_with_evicted_messages();
+    let keys = fixture.object_keys(fixture.incarnations_in_bucket()[0]);
+    block_on(fixture.store.delete(keys.iter().find(|it| it.ends_with(".log")).unwrap())).unwrap();
+    let (_engine, client) = open_with_client(fixture.builder("data"));
+    let backup = client.backup_self_contained(fixture.path("backup"), Some(&fixture.tier()));
+    let error = backup.wait().unwrap_err();
+    let BackupError::Incomplete { shortfall, marker } = error else { panic!("{error}") };
+    assert_eq!(shortfall.missing, [(PARTITION, 0..4)]);
+    fs::remove_file(marker).unwrap();
+    let (_copy, copy) = open_with_client(fixture.builder("backup"));
+    assert_messages(&copy, PARTITION, 4..10, 1);
+}
+
+#[test]
+fn a_restore_accepts_the_empty_directories_of_mounted_volumes() {
+    let fixture = fixture_with_evicted_messages();
+    for dir in ["streams/lost+found", "streams/0/topics", "trash", "journal"] {
+        fs::create_dir_all(fixture.path("new").join(dir)).unwrap();
+    }
+    corelog::tier::restore(fixture.path("new"), &fixture.tier()).unwrap();
+    assert_messages(&fixture.open("new").1, PARTITION, 0..8, 1);
 }
