@@ -9,7 +9,7 @@
 # buffers on 2 MiB pages, and on glommio with the system allocator.
 # ROUNDS defaults to 15, and is capped at 7 for `partitions` and `journal`. `journal` runs only if it is named.
 # --save keeps the results as the baseline, in .bench-baseline/, which git ignores.
-# Exit status: 0 if no row is worse, 1 if a row is worse or missing, 2 for wrong usage.
+# Exit status: 0 if no row is worse, 1 if a row is worse or missing, 2 for wrong usage, 3 if a row is too noisy to tell.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 

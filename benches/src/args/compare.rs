@@ -24,7 +24,7 @@ pub(crate) struct CompareArgs {
     /// limit such as `value:append.mb_per_s<1000`; repeatable
     ///
     /// A change is in percent of A (`durable.p99>10%`) or in the metric's unit (`durable.p99>+50`).
-    /// If the noise hides whether it holds, the output says "cannot tell" and the status is 3. `value:`
+    /// If the rounds are too noisy or too few, the output says "cannot tell" and the status is 3. `value:`
     /// tests B alone, regardless of noise.
     #[arg(long, value_name = "EXPR")]
     pub(crate) fail_if: Vec<FailIfCondition>,
@@ -134,7 +134,7 @@ mod tests {
             Cli::try_parse_from(words.split_whitespace()).map_err(|error| error.to_string())
         };
         let Command::Compare(args) =
-            parse("a,b c --fail-if p99>5% --fail-if x<1 --confidence 95").unwrap().command
+            parse("a,b c --fail-if p99>5% --fail-if x<-1 --confidence 95").unwrap().command
         else {
             unreachable!("compare was asked for")
         };

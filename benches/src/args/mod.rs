@@ -73,12 +73,13 @@ pub(crate) enum Command {
     /// Compare two results and separate real changes from noise
     ///
     /// Exit status: 0 success; 1 a --fail-if condition holds; 2 usage error or a --fail-if metric
-    /// is missing; 3 the runs are too noisy to decide a --fail-if condition.
+    /// is missing; 3 the rounds are too noisy or too few to decide a --fail-if condition.
     #[command(after_help = help::COMPARE_EXAMPLES)]
     Compare(CompareArgs),
     /// List the micro-benchmark rows that changed between two sets of results
     ///
-    /// Exit status: 0 no regression, 1 a row is worse or missing, 2 usage error or no results.
+    /// Exit status: 0 no regression, 1 a row is worse or missing, 2 usage error or no results,
+    /// 3 the rounds of a row are too noisy or too few to tell.
     #[command(after_help = help::MICRO_BENCH_COMPARE_EXAMPLES)]
     Moved(MicroBenchCompareArgs),
     /// Check that this machine and a directory are suitable, and suggest fixes

@@ -26,7 +26,7 @@ use crate::run_error::RunError;
 /// The exit status when a `--fail-if` condition holds, `corelog-bench moved` finds a regression in
 /// the microbenchmarks, or `corelog-bench doctor` finds the machine unsuitable.
 const EXIT_CHECK_FAILED: u8 = 1;
-/// The exit status when no `--fail-if` condition holds, but the runs are too noisy to rule one out.
+/// The exit status when a comparison finds no failure, but cannot rule one out.
 const EXIT_INCONCLUSIVE: u8 = 3;
 
 pub(crate) fn compare_run_results(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
@@ -39,11 +39,8 @@ pub(crate) fn compare_run_results(args: &CompareArgs) -> Result<ExitCode, Box<dy
     let mut gate_results = Vec::new();
     for gate in &args.fail_if {
         let results = gate.evaluate(&comparison)?;
-        let warnings: Vec<_> = gate
-            .ambiguous_limit_warning()
-            .into_iter()
-            .chain(results.iter().filter_map(FailIfResult::inconclusive_warning))
-            .collect();
+        let warnings =
+            Vec::from_iter(results.iter().filter_map(FailIfResult::inconclusive_warning));
         print_warnings(&warnings);
         comparison.warnings.extend(warnings.into_iter().filter(|_| args.json));
         gate_results.extend(results);
@@ -55,13 +52,16 @@ pub(crate) fn compare_run_results(args: &CompareArgs) -> Result<ExitCode, Box<dy
             print_within(table_width(detail), |out| comparison.print(&gate_results, detail, out))?;
         }
     }
-    Ok(if gate_results.iter().any(|result| result.holds) {
-        ExitCode::from(EXIT_CHECK_FAILED)
-    } else if gate_results.iter().any(|result| result.inconclusive) {
-        ExitCode::from(EXIT_INCONCLUSIVE)
-    } else {
-        ExitCode::SUCCESS
-    })
+    let fails = gate_results.iter().any(|result| result.holds);
+    Ok(gate_status(fails, gate_results.iter().any(|result| result.inconclusive)))
+}
+
+fn gate_status(fails: bool, is_inconclusive: bool) -> ExitCode {
+    match (fails, is_inconclusive) {
+        (true, _) => ExitCode::from(EXIT_CHECK_FAILED),
+        (false, true) => ExitCode::from(EXIT_INCONCLUSIVE),
+        (false, false) => ExitCode::SUCCESS,
+    }
 }
 
 /// Fails if standard output is redirected to one of the input files.
@@ -109,11 +109,7 @@ pub(crate) fn compare_microbenchmarks(
         true => print_json(&comparison.to_json())?,
         false => print_wrapped(|out| comparison.print(out))?,
     }
-    Ok(if comparison.has_regression() {
-        ExitCode::from(EXIT_CHECK_FAILED)
-    } else {
-        ExitCode::SUCCESS
-    })
+    Ok(gate_status(comparison.has_regression(), comparison.is_inconclusive()))
 }
 
 /// Returns the given paths, with each directory replaced by the `.json` files in it.

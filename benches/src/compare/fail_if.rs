@@ -23,9 +23,8 @@ pub(crate) struct FailIfCondition {
 enum TestedQuantity {
     /// The change as a percentage of the first result's value.
     PercentChange,
-    /// The change in the metric's unit. `limit_has_explicit_sign` is whether the limit was written
-    /// with `+` or `-`.
-    AbsoluteChange { limit_has_explicit_sign: bool },
+    /// The change in the metric's unit.
+    AbsoluteChange,
     /// The value in the second result.
     NewValue,
 }
@@ -82,9 +81,13 @@ impl FromStr for FailIfCondition {
             }
             (Some(_), None) => TestedQuantity::NewValue,
             (None, Some(_)) => TestedQuantity::PercentChange,
-            (None, None) => TestedQuantity::AbsoluteChange {
-                limit_has_explicit_sign: limit.starts_with(['+', '-']),
-            },
+            (None, None) if limit.starts_with(['+', '-']) => TestedQuantity::AbsoluteChange,
+            (None, None) => {
+                return Err(format!(
+                    "write '{ABSOLUTE_LIMIT_PREFIX}{text}' for a limit on B, or +{limit} for a \
+                     change from A to B"
+                ));
+            }
         };
         Ok(FailIfCondition {
             expression: text.to_owned(),
@@ -102,19 +105,19 @@ pub(crate) struct FailIfResult {
     pub(crate) expression: String,
     pub(crate) key: String,
     pub(crate) holds: bool,
-    /// Whether the measurements are too noisy to decide: `holds` is false, but the confidence
-    /// interval includes changes that would meet the condition.
+    /// Whether the measurements cannot decide: `holds` is false, but the confidence interval is
+    /// missing or includes changes that would meet the condition.
     pub(crate) inconclusive: bool,
     /// A human-readable explanation.
     pub(crate) why: String,
 }
 
 impl FailIfResult {
-    /// A warning if the runs were too noisy to decide the condition.
+    /// A warning if the runs cannot decide the condition.
     pub(crate) fn inconclusive_warning(&self) -> Option<String> {
         let FailIfResult { expression, key, .. } = self;
         self.inconclusive.then(|| {
-            format!("cannot tell whether '{expression}' holds: {key} is too noisy; measure more")
+            format!("cannot tell whether '{expression}' holds: {key} is too noisy or has too few rounds; measure more")
         })
     }
 }
@@ -125,18 +128,6 @@ impl FailIfResult {
 pub(crate) struct FailIfError(String);
 
 impl FailIfCondition {
-    /// Returns a warning if the limit has neither a sign nor `%`, because the user may then have
-    /// meant a limit on the value instead of the change.
-    pub(crate) fn ambiguous_limit_warning(&self) -> Option<String> {
-        let FailIfCondition { expression: text, limit, .. } = self;
-        (self.quantity == TestedQuantity::AbsoluteChange { limit_has_explicit_sign: false }).then(|| {
-            format!(
-                "--fail-if '{text}' tests the change from A to B; write '{ABSOLUTE_LIMIT_PREFIX}{text}' for an \
-                 absolute limit on B, or +{limit} if you mean the change"
-            )
-        })
-    }
-
     /// Evaluates the condition for each metric whose key equals or ends with the condition's key.
     /// For example, `p99` matches the p99 of every phase.
     pub(crate) fn evaluate(
@@ -213,7 +204,7 @@ impl FailIfCondition {
         let inconclusive = !holds
             && row
                 .ratio_confidence_interval
-                .is_some_and(|(low, high)| reaches_limit(low) || reaches_limit(high));
+                .is_none_or(|(low, high)| reaches_limit(low) || reaches_limit(high));
         let change = match is_percent {
             true => format!("{change:+.1} %"),
             false => format!("{}{}", if change < 0.0 { "" } else { "+" }, row.format(change)),

@@ -193,6 +193,12 @@ impl MicrobenchmarkComparison {
         self.rows.iter().any(|row| row.verdict == Verdict::Worse || row.new_median.is_none())
     }
 
+    /// Whether a row of the first result is too noisy for a verdict, or has too few rounds.
+    pub(crate) fn is_inconclusive(&self) -> bool {
+        let mut rows = self.rows.iter().filter(|row| row.old_median.is_some());
+        rows.any(|row| matches!(row.verdict, Verdict::TooNoisy | Verdict::TooFewSamples))
+    }
+
     /// Prints the rows that changed, then the number of unchanged rows.
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
         for EnvironmentDifference { key, a, b } in &self.environment_differences {

@@ -35,7 +35,7 @@ fn compare_lists_final_sync_rates_first_and_the_fail_if_flag_needs_their_full_ke
         let row = rows.next().unwrap();
         assert!(row.starts_with(key) && row.ends_with("worse"), "{text}");
     }
-    let text = run_bench(&dir, "compare old b --fail-if mb_per_s<-5% --fail-if share<-5%", 0);
+    let text = run_bench(&dir, "compare old b --fail-if mb_per_s<-5% --fail-if share<-5%", 3);
     assert!(!text.contains("environments differ"), "{text}");
     run_bench(&dir, "compare old b --fail-if append.with_sync.mb_per_s<-5%", 1);
     run_bench(&dir, "compare a b --fail-if value:append.summary.equal_syncs.share<0.8", 1);

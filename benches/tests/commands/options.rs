@@ -68,6 +68,6 @@ fn a_command_succeeds_despite_an_option_without_effect() {
     let row = json!({"what": "1 KB", "rounds": {"engine": [1]}});
     let micro = json!({"schema": 1, "bench": "append", "tables": [{"rows": [row]}]});
     fs::write(dir.join("a"), micro.to_string()).unwrap();
-    assert_eq!(options_warned_about(&dir, "moved a a --least=-5", 0), "--least");
-    assert_eq!(options_warned_about(&dir, "moved a,a a", 0), "A");
+    assert_eq!(options_warned_about(&dir, "moved a a --least=-5", 3), "--least");
+    assert_eq!(options_warned_about(&dir, "moved a,a a", 3), "A");
 }

@@ -63,10 +63,10 @@ fn comparing_noisy_micro_benchmark_results_reports_too_noisy_instead_of_unchange
         fs::write(dir.join(file), micro.to_string()).unwrap();
     }
     for words in ["moved a b", "moved a c"] {
-        let printed = run_bench(&dir, words, 0);
+        let printed = run_bench(&dir, words, 3);
         assert!(printed.contains("too noisy") && printed.contains("0 unchanged"), "{printed}");
     }
-    let result: Value = serde_json::from_str(&run_bench(&dir, "moved a b --json", 0)).unwrap();
+    let result: Value = serde_json::from_str(&run_bench(&dir, "moved a b --json", 3)).unwrap();
     assert_matches_schema("moved", &result);
     assert_eq!(result["rows"][0]["noisy"], true);
 }

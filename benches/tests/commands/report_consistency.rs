@@ -52,7 +52,7 @@ fn text_html_compare_and_json_show_the_same_values() {
     assert!(!text.contains("burst") && !briefly_compared.contains("burst"), "{text}");
     assert!(!compared.contains("ratio."), "{compared}");
     assert!(
-        run_bench(&dir, "compare a a --verbose --fail-if ratio.append<-5%", 0)
+        run_bench(&dir, "compare a a --verbose --fail-if ratio.append<-5%", 3)
             .contains("\nratio.append ")
     );
 }

@@ -29,18 +29,25 @@ fn dir_with_results(name: &str) -> PathBuf {
 #[test]
 fn a_threshold_applies_to_the_change_of_a_metric_unless_it_has_the_value_prefix() {
     let dir = dir_with_results("gates-absolute");
-    for (condition, code, warns) in [
+    for (condition, code, is_ambiguous) in [
         ("value:append.mb_per_s<1000", 1, false),
         ("value:append.mb_per_s<192", 0, false),
         ("value:max>850", 1, false),
         ("value:max>5%", 2, false),
-        ("append.mb_per_s>100", 0, true),
-        ("append.mb_per_s>+100", 0, false),
-        ("append.mb_per_s>100%", 0, false),
+        ("append.mb_per_s>100", 2, true),
+        ("ratio.open_clean>+3", 0, false),
+        ("ratio.open_clean>150%", 0, false),
     ] {
         let printed = run_bench(&dir, &format!("compare a b --fail-if {condition}"), code);
-        assert_eq!(printed.contains(&format!("write 'value:{condition}'")), warns, "{printed}");
+        assert_eq!(printed.contains(&format!("'value:{condition}'")), is_ambiguous, "{printed}");
     }
+}
+
+#[test]
+fn a_threshold_on_a_change_does_not_pass_without_a_confidence_interval() {
+    let dir = dir_with_results("gates-few-rounds");
+    let printed = run_bench(&dir, "compare a b --fail-if append.mb_per_s<-5%", 3);
+    assert!(printed.contains("without an interval"), "{printed}");
 }
 
 #[test]
