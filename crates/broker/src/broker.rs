@@ -113,7 +113,7 @@ pub struct Config {
     pub tls_cert: Option<PathBuf>,
     /// A PEM file with the unencrypted private key. Default `None`.
     pub tls_key: Option<PathBuf>,
-    /// Allows `listen` to be beyond loopback without TLS. Default false.
+    /// Allows `listen` and the cluster's address to be beyond loopback without TLS. Default false.
     pub allow_plaintext: bool,
     /// Tiered storage. Off by default.
     pub tier: TierOptions,
@@ -174,10 +174,18 @@ impl Config {
         Certificate::load(self.tls_cert.as_deref(), self.tls_key.as_deref())
     }
 
-    /// Whether other hosts could connect without TLS, although that is not allowed.
-    pub(crate) fn exposes_plaintext(&self) -> bool {
-        let is_local = self.listen.ip().to_canonical().is_loopback();
-        !is_local && self.tls_cert.is_none() && !self.allow_plaintext
+    /// Fails if other hosts could connect without TLS, although that is not allowed.
+    pub(crate) fn check_encryption(&self) -> Result<(), StartError> {
+        let is_exposed = |address: &SocketAddr| {
+            !self.allow_plaintext && !address.ip().to_canonical().is_loopback()
+        };
+        let clients = self.tls_cert.is_none().then_some(self.listen);
+        let peers = self.cluster.listen.filter(|_| self.cluster.tls_ca.is_none());
+        match (clients.filter(is_exposed), peers.filter(is_exposed)) {
+            (Some(address), _) => Err(StartError::Plaintext(address, "tls_cert and tls_key")),
+            (_, Some(address)) => Err(StartError::Plaintext(address, "cluster_tls_ca")),
+            (None, None) => Ok(()),
+        }
     }
 
     pub(crate) fn engine_builder(&self, mut resources: Resources) -> EngineBuilder {
@@ -262,12 +270,13 @@ pub enum StartError {
     /// The certificate or its key cannot be used.
     #[error("{0}")]
     Tls(#[source] TlsError),
-    /// The address for clients is beyond loopback, and neither TLS nor `allow_plaintext` is set.
+    /// The address for clients or peers is beyond loopback, and neither `allow_plaintext` nor the
+    /// named TLS options are set.
     #[error(
-        "listening on {0} without TLS would expose passwords and messages; set tls_cert and \
-         tls_key, or on a trusted network allow_plaintext (CORELOG_ALLOW_PLAINTEXT=true)"
+        "listening on {0} without TLS would expose passwords and messages; set {1}, or on a \
+         trusted network allow_plaintext (CORELOG_ALLOW_PLAINTEXT=true)"
     )]
-    Plaintext(SocketAddr),
+    Plaintext(SocketAddr, &'static str),
     /// The object store cannot be set up.
     #[error("{0}")]
     Tier(#[source] corelog_tier::OpenError),
@@ -293,9 +302,7 @@ impl Broker {
         let tls = config.load_certificate().map_err(StartError::Tls)?.map(Arc::new);
         let credentials =
             cluster::validate_and_load_credentials(&config).map_err(StartError::Cluster)?;
-        if config.exposes_plaintext() {
-            return Err(StartError::Plaintext(config.listen));
-        }
+        config.check_encryption()?;
         let tier = config.tier.open().map_err(StartError::Tier)?;
         let mut changes = if config.raise_soft_limits { raise_soft_limits() } else { Vec::new() };
         let mut resources = Resources::detect();

@@ -9,7 +9,6 @@ use corelog::machine::usable_cpus;
 
 use super::options::option_index_of;
 use super::{ConfigError, Settings};
-use crate::StartError;
 
 /// The engine's limit on the number of shards.
 const SHARDS_MAX: usize = 1024;
@@ -83,8 +82,8 @@ impl Settings {
         {
             return Err(format!("listen ({listen}) and metrics ({metrics}) need different ports"));
         }
-        if (self.runs_server || self.print) && config.exposes_plaintext() {
-            return Err(StartError::Plaintext(listen).to_string());
+        if self.runs_server || self.print {
+            config.check_encryption().map_err(|error| error.to_string())?;
         }
         match config.data.read_dir() {
             Err(error) if error.kind() == ErrorKind::NotADirectory => {

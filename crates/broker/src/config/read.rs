@@ -20,7 +20,7 @@ pub fn read(
     args: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Settings, ConfigError> {
-    let mut flags = CommandLine::parse(args)?;
+    let flags = CommandLine::parse(args)?;
     let mut settings = defaults();
     flags.store_command_in(&mut settings);
     let expand = |name: &str, text: &OsStr| {
@@ -73,7 +73,9 @@ pub fn read(
     if settings.broker.data.as_os_str().is_empty() && settings.cluster.is_none() {
         return Err(ConfigError::NoData);
     }
-    flags.reject_or_warn_about_mistake(bucket_overlap::output_inside_bucket_error(&settings))?;
+    if let Some(why) = bucket_overlap::output_inside_bucket_error(&settings) {
+        return Err(ConfigError::Invalid(why));
+    }
     let ineffective = ignored_options::warnings(flags.command(), &settings);
     settings.warnings = [flags.warnings, ineffective].concat();
     Ok(settings)

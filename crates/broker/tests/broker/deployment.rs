@@ -135,6 +135,17 @@ fn listening_beyond_loopback_without_tls_must_be_allowed() {
 }
 
 #[test]
+fn listening_for_peers_beyond_loopback_without_tls_must_be_allowed() {
+    let dir = temp_dir();
+    fs::write(dir.path().join("secret"), "0123456789abcdef").unwrap();
+    let node = "print-config --cluster-listen 0.0.0.0:1 --cluster-advertise node:1 \
+                --cluster-secret-file secret";
+    let text = run_broker_command(&dir, node).unwrap_err();
+    assert!(text.contains("cluster_tls_ca") && text.contains("allow_plaintext"), "{text}");
+    run_broker_command(&dir, &format!("{node} CORELOG_ALLOW_PLAINTEXT=true")).unwrap();
+}
+
+#[test]
 fn new_directories_are_private_and_existing_ones_keep_their_mode() {
     let dir = temp_dir();
     let mode = |name| fs::metadata(dir.path().join(name)).unwrap().permissions().mode() & 0o777;
