@@ -60,7 +60,7 @@ pub(super) enum LossStatus {
     Lost,
     /// The data cannot be checked now, and may be intact.
     Unverified,
-    /// The loss was accepted, and takes effect after a restart.
+    /// The loss was accepted, and needs no further decision.
     Accepted,
 }
 
@@ -135,6 +135,7 @@ fn loss_row(client: &Client, loss: &Loss, is_member: bool) -> LossRow {
     let Loss { id, cause, tried, .. } = loss;
     let (kind, text) = match loss.state {
         LossState::Lost => (LossStatus::Lost, describe_loss(client, loss, is_member)),
+        LossState::Skipped => (LossStatus::Accepted, describe_loss(client, loss, is_member)),
         LossState::Accepted => {
             (LossStatus::Accepted, format!("{id}  accepted; restart the broker to apply it"))
         }
@@ -177,6 +178,10 @@ fn describe_loss(client: &Client, loss: &Loss, is_member: bool) -> String {
             offsets.end - offsets.start
         ),
     };
+    let head = format!("{id}  {location}\n  offsets:      {offsets}\n  cause:        {cause}");
+    if loss.state == LossState::Skipped {
+        return format!("{head}\n  resolved:     consumers skip these offsets");
+    }
     let tried = if tried.is_empty() { "none".to_owned() } else { tried.join(", ") };
     let effect = match () {
         () if loss.is_uncertain => "refused until every copy can be read",
@@ -190,7 +195,5 @@ fn describe_loss(client: &Client, loss: &Loss, is_member: bool) -> String {
         () if is_open_ended => "lets sends resume, which reuse these offsets",
         () => "lets consumers skip these offsets",
     };
-    format!(
-        "{id}  {location}\n  offsets:      {offsets}\n  cause:        {cause}\n  other copies: {tried}\n  accepting:    {effect}"
-    )
+    format!("{head}\n  other copies: {tried}\n  accepting:    {effect}")
 }

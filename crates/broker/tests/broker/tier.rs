@@ -1,6 +1,7 @@
 //! Tests `--tier` and `--restore` on the broker executable. The bucket is a directory, or S3 under
 //! `scripts/test-s3.sh`.
 
+mod accepted_losses;
 mod credentials;
 mod losses;
 mod ownership_transfer;

@@ -200,7 +200,12 @@ pub(crate) fn read_iggy_consumer_offsets(dir: &Path) -> IggyConsumerOffsets {
                 Ok(Some(bytes)) => match OffsetRecord::decode(&bytes) {
                     Ok(record) => {
                         found.valid_file_count += 1;
-                        let entry = |id| OffsetEntry { kind: owner, id, offset: record.offset };
+                        let entry = |id| OffsetEntry {
+                            kind: owner,
+                            id,
+                            name_hash: 0,
+                            offset: record.offset,
+                        };
                         found.entries.extend(name.parse().map(entry));
                         found.highest_offset = found.highest_offset.max(Some(record.offset));
                     }

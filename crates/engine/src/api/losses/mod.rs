@@ -1,4 +1,4 @@
-//! Lists the losses that await an operator's decision, and accepts them.
+//! Lists losses, and accepts those that await an operator's decision.
 //!
 //! Every kind of loss goes through the same steps: collect evidence, check each known copy, record
 //! a decision that names the evidence, apply the decision, and remove its record.
@@ -65,6 +65,9 @@ pub enum LossState {
     Returned,
     /// The loss was accepted. That takes effect when the engine is opened again.
     Accepted,
+    /// The loss was accepted, or `corelog-dump repair` has removed the messages. Polls skip these
+    /// offsets, which are listed until retention or a trim deletes them.
+    Skipped,
 }
 
 /// An operator's decision to accept a loss.
@@ -152,8 +155,9 @@ pub fn find_losses(client: &Client, reads_all: bool) -> Result<Vec<Loss>, Contro
     Ok(losses)
 }
 
-/// As [`find_losses`], but includes the losses that a restart will resolve. Partitions that have
-/// not responded within `timeout` are [`LossState::Unverified`].
+/// As [`find_losses`], but includes the losses that a restart will resolve, and the accepted ones
+/// that are still in a log, as [`LossState::Skipped`]. Partitions that have not responded within
+/// `timeout` are [`LossState::Unverified`].
 ///
 /// # Errors
 /// The engine is closed, or this is a shard's thread.

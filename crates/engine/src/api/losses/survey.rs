@@ -28,6 +28,7 @@ use crate::limits::{BUSY_RETRY_DELAY, FOREVER};
 const CONCURRENT_PARTITION_SCANS: usize = 8;
 /// A survey stops after the partition that brings the total number of losses to this value.
 const LISTED_LOSSES_MAX: usize = 10_000;
+const TIMED_OUT: &str = "the time ran out; raise --timeout";
 
 /// A partition's response. `None` if the deadline has passed.
 pub(super) type ResponseUnlessTimedOut<T> = Option<Result<T, ControlError>>;
@@ -93,6 +94,8 @@ impl<'a> LossSurvey<'a> {
             return Ok(losses);
         }
         let (mut waiting, mut sent) = (partitions.into_iter(), VecDeque::new());
+        // These do not count towards the limit, so that they cannot hide an unresolved loss.
+        let mut skipped = Vec::new();
         while losses.len() < LISTED_LOSSES_MAX {
             let next = waiting.by_ref().take(CONCURRENT_PARTITION_SCANS - sent.len());
             sent.extend(next.map(|it| {
@@ -106,12 +109,37 @@ impl<'a> LossSurvey<'a> {
             };
             let response =
                 self.wait_retrying_on_busy(call, || self.shard_client.losses(id, query.clone()));
+            let has_responded = matches!(response, Some(Ok(_)));
             let found = self.partition_losses(id, response);
             if !self.client.control.is_incarnation_deleted(id, incarnation) {
                 losses.extend(found?);
+                if has_responded {
+                    let timed_out = || vec![unverified_loss(id, &TIMED_OUT)];
+                    skipped.extend(self.skipped_losses(id).unwrap_or_else(timed_out));
+                }
             }
         }
+        losses.extend(skipped);
         Ok(losses)
+    }
+
+    /// The accepted losses among a partition's retained offsets. `None` if the deadline has passed.
+    fn skipped_losses(&self, id: PartitionId) -> Option<Vec<Loss>> {
+        let gaps = self.query_lost_ranges(id, &LossQuery::Accepted)?.unwrap_or_default();
+        if gaps.is_empty() {
+            return Some(Vec::new());
+        }
+        let bounds = self.call_with_deadline(|| self.client.log(id).bounds())?;
+        let start = bounds.map_or(0, |it| it.visible_start);
+        let mut gaps = Vec::from_iter(gaps.iter().map(|it| (it.offsets.start, it.offsets.end)));
+        sort::ascending(&mut gaps);
+        let retained = gaps.into_iter().map(|(first, end)| first.max(start)..end);
+        let loss = |offsets: Range<u64>| {
+            let cause = "accepted as lost, or removed by `corelog-dump repair`";
+            let loss = Loss::starting_at_offset(LossId::Messages(id, offsets.clone()), 0, cause);
+            Loss { offsets, state: LossState::Skipped, ..loss }
+        };
+        Some(retained.filter(|offsets| !offsets.is_empty()).map(loss).collect())
     }
 
     /// Sends the request that `make` creates, unless the deadline has passed.
@@ -216,7 +244,7 @@ impl<'a> LossSurvey<'a> {
     ) -> Result<Vec<Loss>, ControlError> {
         let Some(incarnation) = self.incarnation(id) else { return Ok(Vec::new()) };
         let losses = match response {
-            None => vec![unverified_loss(id, &"the time ran out; raise --timeout")],
+            None => vec![unverified_loss(id, &TIMED_OUT)],
             Some(Ok(ranges)) => match ranges.first() {
                 Some(lost) if lost.offsets.end == u64::MAX => {
                     vec![self.directory_loss(id, incarnation, Some(lost.offsets.start))]
