@@ -26,7 +26,13 @@ pub fn small_limits() -> Limits {
 /// Returns a builder for an engine with two shards.
 pub fn builder(dir: &Path) -> EngineBuilder {
     let builder = Engine::builder(dir).runtime(crate::runtime::chosen());
-    builder.shards(2).pin(false).huge_pages(false).limits(small_limits())
+    // The scenarios decide when a partition is reopened.
+    builder
+        .shards(2)
+        .reopen_automatically(false)
+        .pin(false)
+        .huge_pages(false)
+        .limits(small_limits())
 }
 
 /// Returns an empty history for each partition.

@@ -74,7 +74,9 @@ fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
 fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
     let mounted = mount_disk();
     let _watch = mounted.disk.start_watchdog(Duration::from_secs(100), "a catalog that fails");
-    let running = RunningEngine::start(&mounted.mount_point, 6);
+    // The automatic journal is recorded in the catalog whenever the traffic first needs it, and that
+    // commit could use up a fault that is injected only once.
+    let running = RunningEngine::start_with(builder(&mounted.mount_point).journal(false), 6);
     let client = running.engine.client();
     let (catalog, name) = (client.catalog(), |nth: usize, what: &str| format!("{what} {nth}"));
     let on = |op, errno| Rule::new(op, FileRole::Catalog, FaultResponse::Errno(errno));

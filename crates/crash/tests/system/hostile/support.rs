@@ -38,7 +38,11 @@ pub(crate) struct RunningEngine {
 
 impl RunningEngine {
     pub(crate) fn start(dir: &std::path::Path, seed: u64) -> RunningEngine {
-        let engine = builder(dir).open().expect("a healthy disk");
+        RunningEngine::start_with(builder(dir), seed)
+    }
+
+    pub(crate) fn start_with(builder: corelog::EngineBuilder, seed: u64) -> RunningEngine {
+        let engine = builder.open().expect("a healthy disk");
         let client = engine.client();
         create_topics(&client);
         let traffic = Traffic::start(&client, 0, empty_histories(seed));
