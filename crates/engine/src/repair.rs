@@ -5,7 +5,8 @@
 //! poll that meets damage starts the repair, and is served from the other copy meanwhile. A
 //! [`Scrubber`] reads everything periodically, so that damage is repaired while the other copy is
 //! still sound. [`find_losses`] lists the data that no copy holds, and [`accept_loss`] accepts it
-//! as lost.
+//! as lost. [`survey_losses`] also lists the accepted losses, including the messages that
+//! `corelog-dump repair` has removed.
 //!
 //! ```
 //! # fn example(client: &corelog::Client) -> std::io::Result<()> {

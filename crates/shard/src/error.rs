@@ -53,6 +53,18 @@ pub enum FailureReason {
     Panicked(Arc<str>),
 }
 
+impl FailureReason {
+    /// Whether opening the partition again may succeed. A missing or misplaced directory is left to an
+    /// operator, who may be in the middle of copying its files back.
+    pub fn is_transient(&self) -> bool {
+        use corelog_storage::OpenError::{Io, Locked};
+        match self {
+            FailureReason::Open(error) => matches!(**error, Io(_) | Locked { .. }),
+            FailureReason::Panicked(_) => true,
+        }
+    }
+}
+
 impl fmt::Display for PartitionFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let partition = self.partition;
@@ -94,7 +106,8 @@ pub enum AppendError {
     /// The shard has no such partition. Nothing was stored.
     #[error("{}", Unavailable::UnknownPartition(*.0))]
     UnknownPartition(PartitionId),
-    /// The partition failed to open, or failed later. A batch in flight at that time may be stored.
+    /// The partition failed to open, and nothing was stored. Or it has panicked, and a batch in flight
+    /// at that time may be stored.
     #[error("{0}")]
     PartitionFailed(#[source] PartitionFailure),
     /// The shard is closing or has stopped. A batch in flight may be stored.

@@ -10,6 +10,7 @@ use corelog_format::{
 };
 
 use crate::error::AppendError;
+use crate::sequence::Run;
 
 /// The durability level at which an append is acknowledged.
 ///
@@ -77,6 +78,7 @@ pub struct AdmittedBatch {
     scratch_pool: Option<Scratch>,
     is_stamped: bool,
     required_incarnation_and_offset: Option<Position>,
+    run: Option<Run>,
 }
 
 /// The incarnation and offset at which a conditional append must be stored. It stays valid across
@@ -101,6 +103,7 @@ impl AdmittedBatch {
             scratch_pool: None,
             is_stamped: false,
             required_incarnation_and_offset: None,
+            run: None,
         })
     }
 
@@ -118,6 +121,7 @@ impl AdmittedBatch {
             scratch_pool: scratch,
             is_stamped: false,
             required_incarnation_and_offset: None,
+            run: None,
         })
     }
 
@@ -136,6 +140,7 @@ impl AdmittedBatch {
             scratch_pool: scratch,
             is_stamped: false,
             required_incarnation_and_offset: None,
+            run: None,
         })
     }
 
@@ -157,6 +162,23 @@ impl AdmittedBatch {
     #[must_use]
     pub fn only_at(self, position: Position) -> Self {
         AdmittedBatch { required_incarnation_and_offset: Some(position), ..self }
+    }
+
+    /// Makes the append part of `run`: it is refused after an earlier failure of that run, and its
+    /// own refusal ends the run.
+    #[must_use]
+    pub fn in_run(self, run: Run) -> Self {
+        AdmittedBatch { run: Some(run), ..self }
+    }
+
+    /// The argument of [`AdmittedBatch::in_run`].
+    pub fn run(&self) -> Option<&Run> {
+        self.run.as_ref()
+    }
+
+    /// The error of an earlier append in the batch's run.
+    pub(crate) fn earlier_failure(&self) -> Option<AppendError> {
+        self.run.as_ref()?.failure()
     }
 
     pub(crate) fn matches_required_offset(&self, offset: u64) -> bool {

@@ -1,4 +1,4 @@
-//! The readiness check (`/ready`), and the supervisor that reopens failed partitions.
+//! The readiness check (`/ready`), and the supervisor that watches the partitions.
 
 mod append_failures;
 mod consumer_names;

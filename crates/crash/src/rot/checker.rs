@@ -24,7 +24,7 @@ const RANDOM_TIMESTAMP_LOOKUPS: usize = 4;
 /// a time.
 pub(super) fn single_shard_engine_builder(dir: &Path) -> EngineBuilder {
     let builder = Engine::builder(dir).runtime(crate::runtime::chosen());
-    builder.shards(1).pin(false).strict_directories(false).limits(crate::checker::small_limits())
+    builder.shards(1).pin(false).limits(crate::checker::small_limits())
 }
 
 /// Checks one partition across all engine runs of a case.

@@ -72,6 +72,7 @@ pub struct EngineBuilder {
     unjournaled_partitions_max: Option<usize>,
     tier: Option<Tier>,
     is_tier_paused: bool,
+    reopens_automatically: bool,
     runs_one_offline_command: bool,
     partition_open_settings: PartitionOpenSettings,
 }
@@ -138,11 +139,9 @@ impl EngineBuilder {
             unjournaled_partitions_max: None,
             tier: None,
             is_tier_paused: false,
+            reopens_automatically: true,
             runs_one_offline_command: false,
-            partition_open_settings: PartitionOpenSettings {
-                refuses_missing_or_unknown_dirs: true,
-                ..PartitionOpenSettings::default()
-            },
+            partition_open_settings: PartitionOpenSettings::default(),
         }
     }
 
@@ -248,19 +247,10 @@ impl EngineBuilder {
         self
     }
 
-    /// Whether startup refuses to guess when the catalog and the directories disagree. Default
-    /// true.
-    ///
-    /// | case | false | true |
-    /// | --- | --- | --- |
-    /// | a partition's directory is missing, empty or outdated | it restarts empty | it is not served |
-    /// | unlisted segments without a manifest | the next topic with that id adopts them | the id is reserved |
-    /// | offsets of a group that was never created | dropped | the group is added to the catalog |
-    ///
-    /// To let a partition whose files are lost restart at offset 0, call
-    /// [`accept_loss`](crate::repair::accept_loss).
-    pub fn strict_directories(mut self, strict: bool) -> Self {
-        self.partition_open_settings.refuses_missing_or_unknown_dirs = strict;
+    /// Whether the engine [reopens](crate::Client::reopen_partition) a partition after an I/O error or a
+    /// panic, with pauses of 1 to 16 seconds until that succeeds. Default true.
+    pub fn reopen_automatically(mut self, reopen: bool) -> Self {
+        self.reopens_automatically = reopen;
         self
     }
 
@@ -296,7 +286,7 @@ impl EngineBuilder {
     /// a [state machine](Self::state_machine). Without a tier, polls of messages that were evicted
     /// earlier fail.
     pub fn tier(mut self, tier: Tier) -> Self {
-        (self.tier, self.partition_open_settings.tiered) = (Some(tier), true);
+        self.tier = Some(tier);
         self
     }
 
@@ -316,7 +306,7 @@ impl EngineBuilder {
         self
     }
 
-    /// Sets how polls behave at offsets that cannot be served. Default: [`OnGap::Fail`].
+    /// Sets how polls behave at offsets that cannot be served. Default: [`OnGap::SkipRepaired`].
     pub fn on_gap(mut self, on_gap: OnGap) -> Self {
         self.partition_open_settings.base_partition_policy.on_gap = on_gap;
         self
@@ -407,6 +397,7 @@ impl EngineBuilder {
         let panics = Arc::new(PanicStats::default());
         let (coordinator, ownership) =
             (settings.retention_coordinator.clone(), Arc::clone(&settings.bucket_ownership));
+        let faults = Arc::clone(&settings.faults);
         let main =
             shard_main::main(endpoints, Arc::clone(&job_queues), &self.limits, settings, &panics);
         let options = self.runtime_options(&dir, floor_us, &shards, &job_queues, &panics, &events);
@@ -419,7 +410,7 @@ impl EngineBuilder {
         let facts = runtime.facts().clone();
         // From here on, an early return drops this guard, which shuts the shards down.
         let guard = StopShardsOnDrop { shards: &shards, shard_threads: Some(runtime) };
-        fail_if_catalog_lost(&dir, self.partition_open_settings.refuses_missing_or_unknown_dirs)?;
+        fail_if_catalog_lost(&dir)?;
         catalog_conflict::remove_stale_discard_approval(&dir).map_err(OpenError::Directory)?;
         let catalog =
             CatalogHandle::open(&dir.catalog_path(), self.limits.group_limits(), &events)?;
@@ -501,6 +492,7 @@ impl EngineBuilder {
             catalog,
             reconciler: Arc::clone(&reconciler),
             panics,
+            faults,
             retention_coordinator: coordinator,
             backup_lock: Arc::default(),
             changes_in_flight: Arc::default(),
@@ -512,7 +504,7 @@ impl EngineBuilder {
         };
         opened.log_engine_opened(&control.events, count, began.elapsed());
         let client_limits = self.limits.client_limits().scaled(count);
-        let engine = Engine::new(Arc::new(control), runtime, lock, client_limits, opened);
+        let mut engine = Engine::new(Arc::new(control), runtime, lock, client_limits, opened);
         // An error below drops `engine`, which closes everything that was opened.
         if progress_tracker.is_cancelled() {
             return Err(OpenError::Cancelled);
@@ -523,6 +515,9 @@ impl EngineBuilder {
         tiering_error
             .map_or_else(|| reconciler.start_background_work(jobs), Err)
             .map_err(StartError::Thread)?;
+        if self.reopens_automatically && !self.runs_one_offline_command {
+            engine.start_reopener().map_err(StartError::Thread)?;
+        }
         Ok(engine)
     }
 

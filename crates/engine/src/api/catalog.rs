@@ -169,17 +169,31 @@ impl Catalog {
     ) -> Change<Vec<PartitionId>> {
         let (options, now_us) = (options.into(), crate::catalog::now_us());
         let is_plain = self.precondition.is_none() && self.proposal_handler.is_none();
+        let (names, faults) = ([stream, topic].map(String::from), Arc::clone(&self.control.faults));
+        let plan = move |model: &CatalogModel| {
+            let (ids, mut plan) =
+                model.plan_ensure_topic(&names[0], &names[1], &options, now_us)?;
+            // An earlier creation may have failed after its commit.
+            if let Some(id) = ids.first().filter(|_| is_plain && plan.created_partitions.is_empty())
+            {
+                let unopened = faults.unopened_partitions(id.stream, id.topic).into_iter();
+                let entries = unopened.filter_map(|id| model.partition_entry(id));
+                plan.created_partitions
+                    .extend(entries.filter(|it| !model.was_directory_created(it.incarnation)));
+            }
+            Ok((ids, plan))
+        };
         let look_up = |model: &CatalogModel, found| {
             let is_settled = !self.control.changes_in_flight.may_alter(model, found);
-            let planned =
-                is_settled.then(|| model.plan_ensure_topic(stream, topic, &options, now_us));
-            planned.filter(|it| it.as_ref().map_or(true, |(_, plan)| plan.is_empty()))
+            is_settled.then(|| plan(model))
         };
-        if is_plain && let Some(Some(found)) = self.with_served_topic(stream, topic, look_up) {
-            return Change::completed(found.map(|(ids, _)| ids));
+        match is_plain.then(|| self.with_served_topic(stream, topic, look_up)).flatten().flatten() {
+            Some(Ok((ids, found))) if found.is_empty() && found.created_partitions.is_empty() => {
+                Change::completed(Ok(ids))
+            }
+            Some(Err(error)) => Change::completed(Err(error)),
+            _ => self.submit_change(plan),
         }
-        let (stream, topic) = (stream.to_owned(), topic.to_owned());
-        self.submit_change(move |model| model.plan_ensure_topic(&stream, &topic, &options, now_us))
     }
 
     /// Calls `read` if the engine is open, and the topic exists and has been opened. The topic

@@ -358,6 +358,9 @@ impl Client {
     /// Every batch that was acknowledged as written or durable is kept. A batch whose append failed
     /// with `Poisoned` may or may not be kept.
     ///
+    /// The engine [does this by itself](crate::EngineBuilder::reopen_automatically) after a pause. If it
+    /// came first, this returns the report of that recovery.
+    ///
     /// ```
     /// # use corelog::{Ack, Client, PartitionId};
     /// # use corelog::error::{AppendError, storage};
@@ -386,17 +389,47 @@ impl Client {
         &self,
         partition: PartitionId,
     ) -> impl Future<Output = Result<OpenReport, ReopenError>> + Send + use<> {
-        let control = Arc::clone(&self.control);
-        let recovery = control.shards.reopen(partition);
+        let (client, mut attempt) = (self.clone(), Box::pin(self.reopen_as(partition, false)));
         async move {
-            match recovery.await {
+            let faults = &client.control.faults;
+            loop {
+                let result = attempt.await;
+                if matches!(result, Err(ReopenError::Partition(ControlError::InUse(_))))
+                    && faults.has_automatic_attempt(partition)
+                {
+                    futures_timer::Delay::new(crate::limits::BUSY_RETRY_DELAY).await;
+                    attempt = Box::pin(client.reopen_as(partition, false));
+                    continue;
+                }
+                return match (result, faults.take_automatic_report(partition)) {
+                    (Err(ReopenError::Partition(ControlError::NotPoisoned(_))), Some(report)) => {
+                        Ok(report)
+                    }
+                    (result, _) => result,
+                };
+            }
+        }
+    }
+
+    pub(crate) fn reopen_as(
+        &self,
+        partition: PartitionId,
+        is_automatic: bool,
+    ) -> impl Future<Output = Result<OpenReport, ReopenError>> + Send + use<> {
+        let control = Arc::clone(&self.control);
+        if is_automatic {
+            control.faults.begin_automatic_attempt(partition);
+        }
+        let recovery = control.shards.reopen_as(partition, is_automatic);
+        async move {
+            let result = match recovery.await {
                 Err(error) if is_partition_failed(&error) => {
                     let opening = control.submit_open_of_failed_partition(partition)?;
                     opening.await.unwrap_or_else(|_| Err(Unavailable::Closed.into()))
                 }
                 done => done.map_err(ReopenError::Partition),
-            }
-            .and_then(|report| control.fail_reopen_if_unsynced(partition, report))
+            };
+            result.and_then(|report| control.fail_reopen_if_unsynced(partition, report))
         }
     }
 
@@ -411,15 +444,7 @@ impl Client {
         if ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());
         }
-        let control = &self.control;
-        match control.shards.reopen(partition).wait() {
-            Err(error) if is_partition_failed(&error) => {
-                let opening = control.submit_open_of_failed_partition(partition)?;
-                opening.recv().unwrap_or_else(|_| Err(Unavailable::Closed.into()))
-            }
-            done => done.map_err(ReopenError::Partition),
-        }
-        .and_then(|report| control.fail_reopen_if_unsynced(partition, report))
+        futures_lite::future::block_on(self.reopen_partition(partition))
     }
 
     /// Returns the segment, byte and message counts and the last offset of each partition in

@@ -13,6 +13,7 @@ use corelog_shard::{ClientLimits, CloseReport, ControlError, ShardThread, Shards
 
 use crate::api::builder::{EngineBuilder, OpenSummary};
 use crate::api::client::Client;
+use crate::api::dropped_failures::DroppedFailures;
 use crate::api::engine_control::EngineControl;
 use crate::api::error::CloseError;
 use crate::api::overflow_queue::OverflowQueue;
@@ -51,13 +52,15 @@ pub(crate) struct HandleClients {
     pub(crate) for_appends: corelog_shard::Client,
     pub(crate) client: Client,
     pub(crate) overflow_queue_by_shard: Arc<[Arc<OverflowQueue>]>,
+    pub(crate) dropped_failures: Arc<DroppedFailures>,
 }
 
 /// The resources that an engine holds until it closes.
 struct RunningEngine {
     control: Arc<EngineControl>,
     shard_threads: ShardThreads,
-    overflow_queues: Arc<[Arc<OverflowQueue>]>,
+    handles: HandleClients,
+    reopener: Option<thread::JoinHandle<()>>,
     lock: DirLock,
 }
 
@@ -78,14 +81,27 @@ impl Engine {
             for_appends: control.shards.client(&client_limits),
             client: Client::new(control.shards.client(&client_limits), Arc::clone(&control)),
             overflow_queue_by_shard: (0..control.shards.count()).map(|_| Arc::default()).collect(),
+            dropped_failures: Arc::default(),
         };
-        let overflow_queues = Arc::clone(&handle_clients.overflow_queue_by_shard);
+        let handles = handle_clients.clone();
         Engine {
             handle_clients,
-            running: Some(RunningEngine { control, shard_threads: runtime, overflow_queues, lock }),
+            running: Some(RunningEngine {
+                control,
+                shard_threads: runtime,
+                handles,
+                reopener: None,
+                lock,
+            }),
             client_limits,
             open_summary: opened,
         }
+    }
+
+    pub(crate) fn start_reopener(&mut self) -> io::Result<()> {
+        let reopener = Some(super::reopener::start(self.client())?);
+        self.running.as_mut().expect("the engine has just been opened").reopener = reopener;
+        Ok(())
     }
 
     /// Returns the results of startup, including the partitions that were damaged or failed to open.
@@ -163,8 +179,9 @@ impl Engine {
     /// dropped.
     ///
     /// # Errors
-    /// [`CloseError::Incomplete`] if a partition or shard did not close cleanly; the engine is
-    /// closed anyway. After [`CloseError::Thread`] it may still be open.
+    /// [`CloseError::Incomplete`] if a partition or shard did not close cleanly, and
+    /// [`CloseError::AppendsFailed`] for failed appends that nothing has reported; the engine is closed
+    /// anyway. After [`CloseError::Thread`] it may still be open.
     pub fn close(mut self) -> impl Future<Output = Result<(), CloseError>> + Send + use<> {
         let begun = self.close_in_background();
         async move {
@@ -227,9 +244,10 @@ fn shutdown_thread_panic_error() -> CloseError {
 /// changes, the shards finish their requests and close their partitions, their threads exit, drained
 /// journals are removed, and finally the directory lock is released.
 fn close(running: RunningEngine) -> Result<(), CloseError> {
-    let RunningEngine { control, shard_threads: runtime, overflow_queues, lock } = running;
+    let RunningEngine { control, shard_threads: runtime, handles, reopener, lock } = running;
     let (began, events) = (Instant::now(), control.events.clone());
-    overflow_queues.iter().for_each(|queue| queue.wait_until_sent());
+    control.faults.stop();
+    handles.overflow_queue_by_shard.iter().for_each(|queue| queue.wait_until_sent());
     if let Some(worker) = &control.tiering {
         worker.stop();
     }
@@ -248,6 +266,8 @@ fn close(running: RunningEngine) -> Result<(), CloseError> {
     // Each shard normally closes its own job queue, but not if its thread died.
     control.job_queues.iter().for_each(JobQueue::close);
     let exits = runtime.join();
+    // It may have waited for the statistics of a shard.
+    let _ = reopener.map(thread::JoinHandle::join);
 
     let mut partitions = Vec::new();
     let mut shards = Vec::new();
@@ -272,10 +292,12 @@ fn close(running: RunningEngine) -> Result<(), CloseError> {
     if is_clean && !has_undrained_batches {
         catalog.run_last_job(|writer| control.reconciler.journals().remove_drained_files(writer));
     }
+    let topics = handles.dropped_failures.unreported(&control.catalog.model());
     drop(catalog);
     drop(lock);
     let result = match is_clean {
-        true => Ok(()),
+        true if topics.is_empty() => Ok(()),
+        true => Err(CloseError::AppendsFailed { topics }),
         false => Err(CloseError::Incomplete { partitions, shards, clock: None }),
     };
     events.log_engine_closed(&result, began.elapsed());

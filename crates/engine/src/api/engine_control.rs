@@ -20,7 +20,7 @@ use crate::lifecycle::reconcile::PartitionReconciler;
 use crate::lifecycle::scrub_record::ScrubStatus;
 use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::tier::worker::TierWorker;
-use crate::observe::{EventLogger, IoStats, Latencies, PanicStats};
+use crate::observe::{EventLogger, Faults, IoStats, Latencies, PanicStats};
 
 /// The engine state that all clients share.
 pub(crate) struct EngineControl {
@@ -32,6 +32,7 @@ pub(crate) struct EngineControl {
     pub(crate) tier: Option<Tier>,
     pub(crate) reconciler: Arc<PartitionReconciler>,
     pub(crate) panics: Arc<PanicStats>,
+    pub(crate) faults: Arc<Faults>,
     pub(crate) retention_coordinator: corelog_storage::CoordinatorSlot,
     /// Whether a backup is running, during which no partition may be deleted or purged.
     pub(crate) backup_lock: Arc<BackupLock>,

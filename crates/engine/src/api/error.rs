@@ -42,6 +42,12 @@ pub enum CloseError {
         /// Always `None`, because closing does not write the clock record.
         clock: Option<IoError>,
     },
+    /// The engine closed cleanly, but appends of handles have failed whose results were dropped, and
+    /// which no flush has reported.
+    AppendsFailed {
+        /// For each partition with such appends, its topic as `stream/topic` and the first error.
+        topics: Vec<(String, String)>,
+    },
     /// The closing thread failed to start or panicked. The engine may stay open until the process
     /// exits.
     Thread(io::Error),
@@ -67,6 +73,10 @@ impl fmt::Display for CloseError {
                     more => write!(f, "; and {more} more"),
                 }
             }
+            CloseError::AppendsFailed { topics } => {
+                f.write_str("appends whose results were dropped have failed")?;
+                topics.iter().take(3).try_for_each(|(name, why)| write!(f, "; to {name:?}: {why}"))
+            }
             CloseError::Thread(error) => write!(f, "cannot close the engine: {error}"),
         }
     }
@@ -76,7 +86,7 @@ impl fmt::Display for CloseError {
 impl std::error::Error for CloseError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
-            CloseError::OnShard => None,
+            CloseError::OnShard | CloseError::AppendsFailed { .. } => None,
             CloseError::Incomplete { partitions, clock, .. } => match (partitions.first(), clock) {
                 (Some((_, why)), _) => Some(why),
                 (None, Some(error)) => Some(error),
@@ -123,6 +133,13 @@ pub enum TopicError {
     ConsumerDeleted {
         /// The consumer's name.
         name: String,
+    },
+    /// An earlier append has failed. A flush reports that, and an append that follows an invalid one
+    /// is refused, so that the log has no gap.
+    #[error("an earlier append has failed; `offsets` shows where the log ends. Its error: {cause}")]
+    EarlierAppendFailed {
+        /// The text of its error.
+        cause: String,
     },
     /// A [`Reader`](crate::Reader) with a timeout was used again after an error.
     #[error("the reader has stopped, so create a new one; its error was: {cause}")]

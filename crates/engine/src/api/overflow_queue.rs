@@ -66,24 +66,24 @@ impl OverflowQueue {
     }
 
     /// Runs `send`, which blocks until there is capacity, after the earlier ones. The future returns
-    /// its result, or fails if the request could not be queued.
+    /// its result.
     pub(crate) fn push<C: Send + 'static>(
         self: &Arc<Self>,
         partition: PartitionId,
         batch_bytes: usize,
         send: impl FnOnce() -> C + Send + 'static,
-    ) -> impl Future<Output = io::Result<C>> + Send + 'static {
+    ) -> io::Result<impl Future<Output = io::Result<C>> + Send + 'static> {
         let (done, sent) = oneshot::channel();
         let ticket = self.insert(Request {
             partition,
             send: Some(Box::new(move || drop(done.send(send())))),
             bytes: REQUEST_BYTES + batch_bytes,
             is_detached: false,
-        });
-        async move {
-            let _ticket = ticket?;
+        })?;
+        Ok(async move {
+            let _ticket = ticket;
             sent.await.map_err(|_| io::Error::other("sending a request has panicked"))
-        }
+        })
     }
 
     /// Blocks until the requests that are queued now have been sent, or the shard stalls.

@@ -16,7 +16,7 @@ use corelog_storage::{CoordinatorSlot, Ownership, TierConfig};
 use crate::api::shard_context::{BufferLender, ShardContext};
 use crate::jobs::user_tasks::{JobQueue, UserTasks};
 use crate::limits::Limits;
-use crate::observe::{PanicStats, ShardLatencyMeter, ShardObserver};
+use crate::observe::{Faults, PanicStats, ShardLatencyMeter, ShardObserver};
 
 /// The replication, sync and tiering settings that every shard applies to its partitions.
 #[derive(Clone, Default)]
@@ -26,6 +26,7 @@ pub(crate) struct ShardSettings {
     pub(crate) retention_coordinator: CoordinatorSlot,
     pub(crate) tier: Option<(Arc<dyn ObjectStore + Send + Sync>, TierConfig)>,
     pub(crate) bucket_ownership: Arc<Ownership>,
+    pub(crate) faults: Arc<Faults>,
 }
 
 /// Returns the main function of all shards. Shard `n` uses endpoint `n` and job queue `n`.
@@ -70,8 +71,8 @@ async fn run_shard(
     let _closed = CloseJobQueueOnDrop { job_queues: Arc::clone(&job_queues), shard_index: index };
     let lender = BufferLender { disk: platform.disk().clone() };
     let spawn = platform.spawn().clone();
-    let observer =
-        Rc::new(ShardObserver::new(ShardLatencyMeter::from_disk(platform.disk()), panics));
+    let observer = ShardObserver::new(ShardLatencyMeter::from_disk(platform.disk()), panics);
+    let observer = Rc::new(observer.reporting_to(Arc::clone(&settings.faults)));
     let uses_hybrid_polling = platform.uses_hybrid_polling;
     let shard =
         Shard::observed(endpoint, platform, lender, limits.shared_storage_limits(), observer);

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::iter::FusedIterator;
-use std::ops::ControlFlow;
+use std::mem;
+use std::ops::{ControlFlow, Range};
 use std::pin::Pin;
 use std::task::{self, Context, ready};
 use std::time::{Duration, Instant};
@@ -38,6 +39,17 @@ pub enum TailError {
     /// The partition was purged, or deleted and created again, so its offsets restarted at 0.
     #[error("{0} was purged or re-created and its offsets restarted at 0; start a new tail")]
     Purged(PartitionId),
+    /// Retention or a trim has deleted messages that the tail had yet to return.
+    #[error(
+        "offsets {} to {} of {partition} were deleted before they were read; resume at offset {}",
+        missed.start, missed.end - 1, missed.end
+    )]
+    Overtaken {
+        /// The partition.
+        partition: PartitionId,
+        /// The deleted offsets. Their end was the first stored message, where a new tail can start.
+        missed: Range<u64>,
+    },
     /// A poll failed. After damage, the error has the offset at which a new tail can start.
     #[error("{0}")]
     Poll(#[from] PollError),
@@ -56,9 +68,9 @@ pub enum TailError {
 /// | --- | --- |
 /// | no new messages | it waits in a long poll |
 /// | `Busy` | it retries after a pause of 1 to 100 ms |
-/// | retention overtakes it | it continues at the first retained message |
+/// | its start is deleted already | it begins at the first stored message |
 /// | the engine closes | the stream ends |
-/// | deletion, purge, damage or another failure | it yields one [`TailError`] and ends |
+/// | retention or a trim overtakes it; deletion, purge, damage or another failure | it yields one [`TailError`] and ends |
 #[must_use = "a tail reads nothing until its messages are taken"]
 pub struct Tail {
     client: Client,
@@ -70,6 +82,8 @@ pub struct Tail {
     end_offset: u64,
     /// The visible end when the tail was created. `None` until the shard has reported it.
     initial_log_end: Option<u64>,
+    /// Whether the next offset is one that the tail must return.
+    has_begun: bool,
     at_log_end: AtLogEnd,
     buffered: Messages,
     state: TailState,
@@ -92,7 +106,17 @@ pub(crate) enum AtLogEnd {
 enum TailState {
     Idle,
     ReadingBounds(Call<LogBounds, ControlError>),
-    Polling { call: PollCall, sent_at: Instant },
+    Polling {
+        call: PollCall,
+        sent_at: Instant,
+    },
+    /// A poll has skipped the offset `wanted`. The bounds tell a deletion from skipped damage.
+    CheckingSkip {
+        call: Call<LogBounds, ControlError>,
+        wanted: u64,
+        polled: Records,
+        sent_at: Instant,
+    },
     BackingOff(Delay),
     Ended,
 }
@@ -146,6 +170,7 @@ impl Tail {
             query,
             end_offset: u64::MAX,
             initial_log_end: None,
+            has_begun: false,
             at_log_end: AtLogEnd::Wait,
             buffered: Messages::default(),
             state: TailState::Idle,
@@ -214,6 +239,11 @@ impl Tail {
             (_, Start::Last(count)) => Start::Offset(bounds.visible.saturating_sub(count.into())),
             (_, unchanged) => unchanged,
         };
+        match self.query.from {
+            Start::Offset(offset) => self.has_begun = offset >= bounds.visible_start,
+            Start::First => self.query.from = Start::Offset(bounds.visible_start),
+            _ => {}
+        }
         (self.initial_log_end, self.state) = (Some(bounds.visible), TailState::Idle);
     }
 
@@ -246,12 +276,20 @@ impl Tail {
         }
     }
 
+    /// The offset that the tail had to return next, if `records` begin after it.
+    fn skipped_offset(&self, records: &Records) -> Option<u64> {
+        let Start::Offset(wanted) = self.query.from else { return None };
+        let found = records.first_offset().unwrap_or(records.next_offset());
+        (self.has_begun && found > wanted).then_some(wanted)
+    }
+
     /// Returns `Break` if the tail stops for lack of messages.
     fn handle_records(&mut self, records: Records, sent: Instant) -> ControlFlow<()> {
         // Continue at the next offset, except after an empty poll by timestamp: a timestamp in the
         // future has no offset yet.
         if !(records.is_empty() && matches!(self.query.from, Start::Timestamp(_))) {
             self.query.from = Start::Offset(records.next_offset());
+            self.has_begun = true;
         }
         // A partition that is closing ends long polls immediately, so back off to avoid a busy
         // loop.
@@ -263,6 +301,27 @@ impl Tail {
         (self.consecutive_retries, self.partition_not_open_retries) = (0, 0);
         (self.buffered, self.state) = (records.into_iter(), TailState::Idle);
         if stops { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    fn finish_skip_check(
+        &mut self,
+        bounds: Result<LogBounds, ControlError>,
+    ) -> Result<ControlFlow<()>, TailError> {
+        self.fail_if_deleted_or_purged()?;
+        match (mem::replace(&mut self.state, TailState::Idle), bounds) {
+            (TailState::CheckingSkip { wanted, polled, sent_at, .. }, Ok(bounds)) => {
+                let (partition, missed) = (self.partition, wanted..bounds.visible_start);
+                match missed.is_empty() {
+                    true => Ok(self.handle_records(polled, sent_at)),
+                    false => Err(TailError::Overtaken { partition, missed }),
+                }
+            }
+            // The poll is repeated.
+            (_, Err(ControlError::Unavailable(why))) => {
+                self.handle_poll_error(why.into()).map(ControlFlow::Continue)
+            }
+            _ => unreachable!("reading the bounds cannot fail"),
+        }
     }
 
     fn handle_poll_error(&mut self, error: PollError) -> Result<(), TailError> {
@@ -330,6 +389,11 @@ impl Tail {
                     let (polled, sent) = (ready!(Pin::new(call).poll(cx)), *sent);
                     self.fail_if_deleted_or_purged()?;
                     match polled {
+                        Ok(polled) if let Some(wanted) = self.skipped_offset(&polled) => {
+                            let call = self.client.shard_client.set_visible(self.partition, 0);
+                            self.state =
+                                TailState::CheckingSkip { call, wanted, polled, sent_at: sent };
+                        }
                         Ok(records) => {
                             if self.handle_records(records, sent).is_break() {
                                 return task::Poll::Ready(Ok(None));
@@ -340,6 +404,12 @@ impl Tail {
                             return task::Poll::Ready(Ok(None));
                         }
                         Err(error) => self.handle_poll_error(error)?,
+                    }
+                }
+                TailState::CheckingSkip { call, .. } => {
+                    let bounds = ready!(Pin::new(call).poll(cx));
+                    if self.finish_skip_check(bounds)?.is_break() {
+                        return task::Poll::Ready(Ok(None));
                     }
                 }
                 TailState::BackingOff(delay) => {

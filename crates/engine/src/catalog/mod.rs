@@ -85,15 +85,13 @@ const INCARNATION_MAX: u64 = 1 << 63;
 
 /// Fails if the catalog file is missing although partition directories hold data, because a new,
 /// empty catalog would hide that data.
-pub(crate) fn fail_if_catalog_lost(dir: &DataDir, strict: bool) -> Result<(), CatalogError> {
+pub(crate) fn fail_if_catalog_lost(dir: &DataDir) -> Result<(), CatalogError> {
     let path = dir.catalog_path();
     if path.exists() {
         return Ok(());
     }
-    let needs_catalog = |id: &PartitionId| match dir.classify_partition_dir(*id) {
-        Ok(PartitionDirContents::Empty) => false,
-        Ok(PartitionDirContents::SegmentsWithoutManifest) => strict,
-        _ => true,
+    let needs_catalog = |id: &PartitionId| {
+        !matches!(dir.classify_partition_dir(*id), Ok(PartitionDirContents::Empty))
     };
     dir.list_partitions().ids.into_iter().find(needs_catalog).map_or(Ok(()), |id| {
         let why = format!("it is missing, and {} holds data", dir.partition_dir(id).display());

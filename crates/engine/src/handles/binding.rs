@@ -1,21 +1,21 @@
 //! Ties handles to the topic that they were made for, and submits their requests so that they wait at
 //! a limit.
 
+use std::collections::HashMap;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use corelog_format::{Identifier, Message};
-use corelog_shard::{
-    AppendError, Attempt, Call, ControlError, OffsetError, PartitionId, Unavailable,
-};
-use corelog_storage::{Ack, Appended};
+use corelog_format::Identifier;
+use corelog_shard::{AppendError, Call, ControlError, OffsetError, PartitionId, Unavailable};
 use futures_timer::Delay;
 
-use super::Pending;
+use super::lane::Lane;
 use crate::api::catalog::Catalog;
+use crate::api::dropped_failures::AppendTarget;
 use crate::api::engine::HandleClients;
 use crate::api::overflow_queue::OverflowQueue;
 use crate::api::pending_change::Change;
@@ -36,6 +36,10 @@ pub(super) struct Binding {
     pub(super) name: String,
     /// The number of partitions when the binding was made.
     pub(super) initial_partitions: u32,
+    lanes_by_partition: Mutex<HashMap<Option<u32>, Arc<Lane>>>,
+    /// Set once the handle has requested or reported the topic's deletion. The shards learn of that
+    /// later than the catalog, so from then on every append asks the catalog.
+    may_be_deleted: AtomicBool,
 }
 
 impl Binding {
@@ -49,13 +53,15 @@ impl Binding {
                 clients: HandleClients {
                     for_appends: clients.for_appends.pinned(),
                     client: clients.client.pinned(),
-                    overflow_queue_by_shard: Arc::clone(&clients.overflow_queue_by_shard),
+                    ..clients.clone()
                 },
                 identity,
                 stream_id,
                 topic_id,
                 name: format!("{stream}/{topic}"),
                 initial_partitions: model.topic_options(stream_id, topic_id)?.config().partitions,
+                lanes_by_partition: Mutex::default(),
+                may_be_deleted: AtomicBool::new(false),
             })
         };
         clients.client.catalog().with_served_topic(stream, topic, bind)?
@@ -65,13 +71,50 @@ impl Binding {
         &self.clients.client
     }
 
+    pub(super) fn append_client(&self) -> &corelog_shard::Client {
+        &self.clients.for_appends
+    }
+
+    pub(super) fn lane(&self, partition: Option<u32>) -> Arc<Lane> {
+        let new = || {
+            let target =
+                AppendTarget { topic: self.identity, topic_name: self.name.clone(), partition };
+            Arc::new(Lane::new(target, Arc::clone(&self.clients.dropped_failures)))
+        };
+        let mut lanes = self.lanes_by_partition.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(lanes.entry(partition).or_insert_with(new))
+    }
+
+    /// Call this after the topic's deletion was submitted.
+    pub(super) fn expect_deletion(&self) {
+        self.may_be_deleted.store(true, Ordering::Release);
+    }
+
+    /// Fails if the handle has reported the topic's deletion, or has requested it and it may succeed.
+    #[inline]
+    pub(super) fn check_not_deleted(&self) -> Result<()> {
+        if !self.may_be_deleted.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let changes = &self.client().control.changes_in_flight;
+        if self.look_up(|model| changes.may_alter(model, self.identity))? {
+            return Err(TopicError::Deleted { name: self.name.clone() }.into());
+        }
+        self.may_be_deleted.store(false, Ordering::Release);
+        // A deletion that another thread has reported meanwhile sets the flag again.
+        self.look_up(|_| ())
+    }
+
     /// Reads the catalog, if it still lists the topic.
     pub(super) fn look_up<T>(&self, read: impl FnOnce(&CatalogModel) -> T) -> Result<T> {
         let model = self.client().control.catalog.model();
         let [stream, topic] = [self.stream_id, self.topic_id].map(Identifier::Numeric);
         match model.resolve_identity(stream, Some(topic)) == Some(self.identity) {
             true => Ok(read(&model)),
-            false => Err(TopicError::Deleted { name: self.name.clone() }.into()),
+            false => {
+                self.expect_deletion();
+                Err(TopicError::Deleted { name: self.name.clone() }.into())
+            }
         }
     }
 
@@ -92,32 +135,6 @@ impl Binding {
             self.client().catalog().only_if(stream.into(), Some(topic.into()), self.identity);
         let changed = retry_while_busy(move || change(&catalog, stream, topic));
         async move { changed.await.map_err(|error| binding.explain(error)) }
-    }
-
-    /// Appends `messages` as one batch, after the earlier requests of all handles.
-    pub(super) fn append<'a, T: Send + 'static>(
-        self: &Arc<Self>,
-        id: PartitionId,
-        messages: impl IntoIterator<Item = Message<'a>>,
-        ack: Ack,
-        finish: fn(Appended) -> T,
-    ) -> Pending<T> {
-        let (client, queue) = (&self.clients.for_appends, self.overflow_queue(id));
-        let prepared = match client.prepare_append(id, messages, ack) {
-            Ok(prepared) => prepared,
-            Err(error) => return Pending::failed(error.into()),
-        };
-        let sent =
-            if queue.is_idle() { prepared.try_send(client) } else { Attempt::Busy(prepared) };
-        let prepared = match sent {
-            Attempt::Sent(call) => return Pending::from_append(call, finish, Arc::clone(self)),
-            Attempt::Busy(prepared) => prepared,
-        };
-        let (client, binding) = (client.clone(), Arc::clone(self));
-        let sent = queue.push(id, prepared.batch_bytes(), move || prepared.send_blocking(&client));
-        Pending::new(async move {
-            sent.await?.await.map(finish).map_err(|error| binding.explain(error))
-        })
     }
 
     /// Submits the request that `call` makes to partition `id`, after the earlier requests of all
@@ -146,13 +163,13 @@ impl Binding {
         async move {
             let call = match sent {
                 Ok(call) => call,
-                Err(queued) => queued.await?,
+                Err(queued) => queued?.await?,
             };
             call.await.map_err(|error| binding.explain(error))
         }
     }
 
-    fn overflow_queue(&self, id: PartitionId) -> &Arc<OverflowQueue> {
+    pub(super) fn overflow_queue(&self, id: PartitionId) -> &Arc<OverflowQueue> {
         &self.clients.overflow_queue_by_shard[self.clients.for_appends.shards().owner(id)]
     }
 }

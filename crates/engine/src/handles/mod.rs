@@ -6,13 +6,16 @@
 //! | `open` | opening an engine with simple defaults, and getting a topic |
 //! | `topic`, `consumer`, `reader` | the handles |
 //! | `binding` | the tie to one topic, and requests that wait at a limit |
+//! | `append`, `lane` | an append in flight, and what a failed one means for the others |
 //! | `pending` | the result of a request, for blocking and async callers |
 //!
 //! [`Client`]: crate::Client
 //! [`Catalog`]: crate::streams::Catalog
 
+mod append;
 mod binding;
 mod consumer;
+mod lane;
 mod open;
 mod pending;
 mod reader;

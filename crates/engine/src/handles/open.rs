@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::binding::{Binding, retry_while_busy};
 use super::{Pending, Topic};
-use crate::error::{ChangeError, OpenError, OptionError};
+use crate::error::OpenError;
 use crate::topic::TopicOptions;
 use crate::{Engine, Result, TopicConfig};
 
@@ -29,7 +29,7 @@ impl Engine {
     /// This blocks while the topic is created or changed. Async code uses [`Engine::topic_with`].
     ///
     /// # Errors
-    /// A [`ChangeError`]: `Name` unless both names have 1 to 255 bytes, and `Full` at 4,096 topics in
+    /// A [`ChangeError`](crate::error::ChangeError): `Name` unless both names have 1 to 255 bytes, and `Full` at 4,096 topics in
     /// the stream.
     pub fn topic(&self, stream: &str, topic: &str) -> Result<Topic> {
         self.topic_with(stream, topic, TopicConfig::default()).wait()
@@ -38,14 +38,15 @@ impl Engine {
     /// Like [`Engine::topic`], but a new topic gets the settings `config`, and the result can be awaited.
     /// A `max_topic_size` selects a suitable segment size, unless `segment_bytes` is set.
     ///
-    /// An existing topic is not modified. Use [`Topic::set_max_bytes`] and [`Topic::set_max_age`] to
-    /// apply limits at every start.
+    /// If an existing topic has a lower size or age limit, that is raised. A setting that is left at its
+    /// default accepts whatever the topic has.
     ///
     /// # Errors
-    /// The errors of `topic`, and `Option` for an invalid setting. Unless `config` is the default, it
-    /// must also [agree](crate::streams::Catalog::ensure_topic) with an existing topic's fixed settings.
+    /// The errors of `topic`, and `Option` for an invalid setting or any other difference from an existing
+    /// topic. A lower limit deletes messages, so only [`Topic::set_max_bytes`] and [`Topic::set_max_age`]
+    /// apply one.
     pub fn topic_with(&self, stream: &str, topic: &str, config: TopicConfig) -> Pending<Topic> {
-        let (accepts_any, limit) = (config == TopicConfig::default(), config.max_topic_size);
+        let limit = config.max_topic_size;
         let options = TopicOptions::from(config).with_segments_for_limit(limit);
         let (clients, names) =
             (self.handle_clients.clone(), Arc::new([stream, topic].map(String::from)));
@@ -56,10 +57,7 @@ impl Engine {
         let mut ensured = retry_while_busy(ensure.clone());
         Pending::new(async move {
             loop {
-                match ensured.await {
-                    Err(ChangeError::Option(OptionError::Fixed { .. })) if accepts_any => {}
-                    result => drop(result?),
-                }
+                ensured.await?;
                 if let Some(binding) = Binding::new(&clients, &names[0], &names[1]) {
                     return Ok(Topic::new(binding));
                 }

@@ -3,30 +3,25 @@
 use std::fmt;
 use std::future::{self, Future};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use corelog_shard::{AppendCall, AppendError, ShardThread};
+use corelog_shard::{AppendError, ShardThread};
 use corelog_storage::Appended;
 
-use super::binding::Binding;
+use super::append::Append;
 use crate::{Error, Result};
 
 /// The result of a request: `.await` it on any async runtime, or block with [`wait`](Pending::wait).
 ///
 /// The request was made when the method was called, so several can be in flight. Dropping this does not
-/// cancel an append, a commit or a trim, but hides its failure. If a program keeps dropping results while
-/// the disk falls behind, its further calls block until there is room.
+/// cancel an append, a commit or a trim. The failure of a dropped append is reported by the next
+/// [`flush`](crate::Topic::flush), or else by the close. If a program keeps dropping results while the disk
+/// falls behind, its further calls block until there is room.
 #[must_use = "await this or call `wait` to learn whether the request succeeded"]
 pub struct Pending<T>(State<T>);
 
 enum State<T> {
-    /// An append that was queued at once. It needs no allocation, and a blocked caller can busy-poll.
-    Append {
-        call: AppendCall,
-        finish: fn(Appended) -> T,
-        binding: Arc<Binding>,
-    },
+    Append(Append, fn(Appended) -> T),
     Other(Pin<Box<dyn Future<Output = Result<T>> + Send>>),
 }
 
@@ -43,12 +38,8 @@ impl<T: Send + 'static> Pending<T> {
         Pending::ready(Err(error))
     }
 
-    pub(super) fn from_append(
-        call: AppendCall,
-        finish: fn(Appended) -> T,
-        binding: Arc<Binding>,
-    ) -> Self {
-        Pending(State::Append { call, finish, binding })
+    pub(super) fn from_append(append: Append, finish: fn(Appended) -> T) -> Self {
+        Pending(State::Append(append, finish))
     }
 }
 
@@ -59,9 +50,7 @@ impl<T> Pending<T> {
     /// The errors of the request, or `OnShard` if it would block one of the engine's own threads.
     pub fn wait(self) -> Result<T> {
         match self.0 {
-            State::Append { call, finish, binding } => {
-                call.wait().map(finish).map_err(|error| binding.explain(error))
-            }
+            State::Append(append, finish) => append.wait().map(finish),
             State::Other(mut future) if ShardThread::is_current() => {
                 match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                     Poll::Ready(result) => result,
@@ -78,9 +67,7 @@ impl<T> Future for Pending<T> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<T>> {
         match &mut self.get_mut().0 {
-            State::Append { call, finish, binding } => {
-                Pin::new(call).poll(cx).map_ok(*finish).map_err(|error| binding.explain(error))
-            }
+            State::Append(append, finish) => append.poll(cx).map_ok(*finish),
             State::Other(future) => future.as_mut().poll(cx),
         }
     }

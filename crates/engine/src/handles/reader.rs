@@ -23,8 +23,9 @@ use crate::{Error, Result};
 /// methods. It blocks while it reads; async code uses [`into_stream`](Reader::into_stream).
 ///
 /// It ends at the message that was the last when it was created, unless it [follows](Reader::follow)
-/// the log. It fetches about 1 MiB at a time, and skips messages that are deleted before it fetches them.
-/// After an error, such as damage or the deletion of the topic, it ends.
+/// the log. It fetches about 1 MiB at a time, and passes losses that an operator has accepted. If
+/// retention or a trim deletes messages before it fetches them, it fails with
+/// [`TailError::Overtaken`]. After any error, such as damage or the deletion of the topic, it ends.
 #[must_use = "a reader reads nothing until its messages are taken"]
 pub struct Reader {
     binding: Arc<Binding>,

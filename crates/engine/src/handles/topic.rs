@@ -3,24 +3,29 @@
 use std::fmt;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use corelog_format::{AsMessage, Identifier, Name};
+use corelog_format::{AsMessage, Identifier};
 use corelog_shard::{Call, PartitionId, Scope};
 use corelog_storage::{Ack, LogBounds};
 
+use super::append::{Append, has_unawaited_appends};
 use super::binding::{Binding, MayBeBusy, retry_while_busy};
+use super::lane::Lane;
 use super::{Consumer, Pending, Reader};
 use crate::api::tail::Tail;
-use crate::catalog::{CatalogModel, ChangeError, PartitionIncarnation, partition_for_key};
+use crate::catalog::{PartitionIncarnation, partition_for_key};
 use crate::error::TopicError;
 use crate::{Error, Poll, Result, TopicUpdate};
 
 /// A handle for one topic, from [`Engine::topic`](crate::Engine::topic). It is cheap to clone, `Send`
 /// and `Sync`.
 ///
-/// Requests return a [`Pending`] result, to `.await` or to `.wait()` for. One thread's appends are stored
-/// in call order, even if several are in flight. At a limit, a request waits instead of failing.
+/// Requests return a [`Pending`] result, to `.await` or to `.wait()` for. One thread's requests to a
+/// partition take effect in call order, even if several are in flight. If an append fails, so do the
+/// later ones that this handle or a clone has in flight to that partition, until a result or a flush has
+/// reported the failure. At a limit, a request waits instead of failing.
 ///
 /// A topic has one or more partitions. Each is a log with its own offsets, which count its messages from
 /// 0. If the topic has several, select one with [`partition`](Topic::partition) or
@@ -33,14 +38,14 @@ use crate::{Error, Poll, Result, TopicUpdate};
 #[derive(Clone)]
 pub struct Topic {
     pub(super) binding: Arc<Binding>,
-    partition: Option<u32>,
+    pub(super) lane: Arc<Lane>,
     pub(super) ack: Ack,
 }
 
 impl Topic {
     pub(super) fn new(binding: Binding) -> Topic {
-        let partition = (binding.initial_partitions == 1).then_some(0);
-        Topic { binding: Arc::new(binding), partition, ack: Ack::Durable }
+        let lane = binding.lane((binding.initial_partitions == 1).then_some(0));
+        Topic { binding: Arc::new(binding), lane, ack: Ack::Durable }
     }
 
     /// Appends one message, and returns its offset once it is durable. `message` is a payload, such as a
@@ -50,9 +55,7 @@ impl Topic {
     /// An [`AppendError`](crate::error::AppendError), such as `Build` for a message above 64 MiB, or
     /// `Storage` for a full or failed disk.
     pub fn append(&self, message: impl AsMessage) -> Pending<u64> {
-        self.with_id(|id| {
-            self.binding.append(id, [message.as_message()], self.ack, |it| it.base_offset)
-        })
+        Pending::from_append(Append::start(self, [message.as_message()]), |it| it.base_offset)
     }
 
     /// Appends `messages` as one batch, and returns their offsets once they are durable. Either all are
@@ -63,11 +66,10 @@ impl Topic {
     /// 64 MiB.
     pub fn append_all(&self, messages: impl IntoIterator<Item: AsMessage>) -> Pending<Range<u64>> {
         let messages = Vec::from_iter(messages);
-        self.with_id(|id| {
-            self.binding.append(id, messages.iter().map(AsMessage::as_message), self.ack, |it| {
-                it.base_offset..it.base_offset + u64::from(it.message_count)
-            })
-        })
+        Pending::from_append(
+            Append::start(self, messages.iter().map(AsMessage::as_message)),
+            |it| it.base_offset..it.base_offset + u64::from(it.message_count),
+        )
     }
 
     /// Returns a handle whose appends and commits complete at the
@@ -78,24 +80,33 @@ impl Topic {
     }
 
     /// Completes when all earlier appends to the partition are durable, whatever their level.
+    ///
+    /// # Errors
+    /// [`TopicError::EarlierAppendFailed`] if one of them has failed, and its result has not reported
+    /// that. Each failure is reported once, and the other appends are durable.
     pub fn flush(&self) -> Pending<()> {
-        self.request(|client, id| client.flush(id, Ack::Durable), |()| ())
+        let (lane, run) = (Arc::clone(&self.lane), self.lane.sequence.current_run());
+        let refusal = lane.check_no_refusal(thread::current().id());
+        let flushed = self.request(|client, id| client.flush(id, Ack::Durable), |()| ());
+        Pending::new(
+            async move { flushed.await.and_then(|()| lane.report_failures(&run)).and(refusal) },
+        )
     }
 
     /// Reads the messages whose offsets are in the range `offsets`, such as `..`, `100..` or `5..10`.
-    /// Deleted messages are skipped.
+    /// If the start of the range is deleted, it begins at the first stored message.
     pub fn read(&self, offsets: impl RangeBounds<u64>) -> Reader {
         let start = match offsets.start_bound() {
-            Bound::Included(&offset) => offset,
-            Bound::Excluded(offset) => offset.saturating_add(1),
-            Bound::Unbounded => 0,
+            Bound::Included(&offset) => Poll::offset(offset),
+            Bound::Excluded(offset) => Poll::offset(offset.saturating_add(1)),
+            Bound::Unbounded => Poll::first(),
         };
         let end = match offsets.end_bound() {
             Bound::Included(offset) => offset.saturating_add(1),
             Bound::Excluded(&offset) => offset,
             Bound::Unbounded => u64::MAX,
         };
-        self.read_from(Poll::offset(start), end)
+        self.read_from(start, end)
     }
 
     /// Reads the messages that were appended at or after `time`.
@@ -130,33 +141,12 @@ impl Topic {
 
     /// Returns the consumer `name` of this partition, and creates it if the topic has none of that name.
     /// Different names never share a position. To [`Client`](crate::Client) and to a broker, it is a
-    /// consumer group.
+    /// consumer group. From now on, retention keeps the messages of this partition that it has yet to commit.
     ///
     /// # Errors
-    /// A [`ChangeError`], such as `Name` unless `name` has 1 to 255 bytes.
+    /// A [`ChangeError`](crate::error::ChangeError), such as `Name` unless `name` has 1 to 255 bytes.
     pub fn consumer(&self, name: &str) -> Pending<Consumer> {
-        let [stream, topic] = self.wire_ids();
-        let find = |model: &CatalogModel| {
-            model.group_info(stream, topic, Identifier::String(Name::new(name).ok()?))
-        };
-        let (handle, name) = (self.clone(), Arc::<str>::from(name));
-        match self.binding.look_up(find) {
-            Ok(Some(group)) => return Pending::ready(Ok(Consumer::new(handle, name, group.id))),
-            Ok(None) => {}
-            Err(error) => return Pending::failed(error),
-        }
-        let group = Arc::clone(&name);
-        let created = self
-            .binding
-            .change(move |catalog, stream, topic| catalog.create_group(stream, topic, &group));
-        Pending::new(async move {
-            let id =
-                created.await.map(|(_, _, id)| id).or_else(|error| match error.downcast_ref() {
-                    Some(ChangeError::NameTaken { id, .. }) => Ok(*id),
-                    _ => Err(error),
-                })?;
-            Ok(Consumer::new(handle, name, id))
-        })
+        Consumer::open(self, name)
     }
 
     /// Returns all consumers of this partition, oldest first.
@@ -206,11 +196,11 @@ impl Topic {
     /// Deletes the whole topic, with all partitions, messages and consumers.
     ///
     /// # Errors
-    /// A [`ChangeError`], such as `BackupRunning` during a backup.
+    /// A [`ChangeError`](crate::error::ChangeError), such as `BackupRunning` during a backup.
     pub fn delete(&self) -> Pending<()> {
-        Pending::new(
-            self.binding.change(|catalog, stream, topic| catalog.delete_topic(stream, topic)),
-        )
+        let deleted = self.binding.change(|catalog, stream, id| catalog.delete_topic(stream, id));
+        self.binding.expect_deletion();
+        Pending::new(deleted)
     }
 
     /// Returns the number of partitions.
@@ -255,12 +245,16 @@ impl Topic {
             0 => self.missing_partition_error(0, 0),
             _ => TopicError::PartitionNotSelected { name: name.clone(), partitions }.into(),
         };
-        Ok(PartitionId::new(stream_id, topic_id, self.partition.ok_or_else(unselected)?))
+        Ok(PartitionId::new(
+            stream_id,
+            topic_id,
+            self.lane.target.partition.ok_or_else(unselected)?,
+        ))
     }
 
     fn select(&self, number: u32, partitions: u32) -> Result<Topic> {
         match number < partitions {
-            true => Ok(Topic { partition: Some(number), ..self.clone() }),
+            true => Ok(Topic { lane: self.binding.lane(Some(number)), ..self.clone() }),
             false => Err(self.missing_partition_error(number, partitions)),
         }
     }
@@ -298,8 +292,11 @@ impl Topic {
     }
 
     fn bounds<T: Send + 'static>(&self, finish: fn(LogBounds) -> T) -> Pending<T> {
-        // A visible end of 0 changes nothing.
-        self.request(|client, id| client.set_visible(id, 0), finish)
+        match has_unawaited_appends() {
+            true => self.request(corelog_shard::Client::bounds_after_appends, finish),
+            // This does not wait for the appends of other threads. A visible end of 0 changes nothing.
+            false => self.request(|client, id| client.set_visible(id, 0), finish),
+        }
     }
 
     fn alter(&self, update: TopicUpdate) -> Pending<()> {
@@ -328,7 +325,7 @@ impl fmt::Debug for Topic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Topic")
             .field("name", &self.binding.name)
-            .field("partition", &self.partition)
+            .field("partition", &self.lane.target.partition)
             .field("ack", &self.ack)
             .finish()
     }

@@ -14,7 +14,7 @@ use corelog_shard::{
 use corelog_storage::{ACCEPT_LOSS, MANIFEST_FILE, OpenError, OpenReport, Place, Policy};
 
 use crate::catalog::{CatalogModel, EndedIncarnation, PartitionEntry, now_us};
-use crate::data_dir::{DataDir, PartitionDirContents, create_dirs};
+use crate::data_dir::{DataDir, PartitionDirContents};
 use crate::groups::GroupId;
 use crate::lifecycle::bare_mount_points::BareMountPoints;
 use crate::lifecycle::operator_decision::OperatorDecisionMarker;
@@ -49,16 +49,12 @@ pub(crate) struct PartitionOpener {
 /// Engine-wide settings that apply to every partition.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PartitionOpenSettings {
-    /// See [`EngineBuilder::strict_directories`](crate::EngineBuilder::strict_directories).
-    pub(crate) refuses_missing_or_unknown_dirs: bool,
     /// See [`EngineBuilder::open_lazily`](crate::EngineBuilder::open_lazily).
     pub(crate) open_lazily: bool,
     /// See [`EngineBuilder::state_machine`](crate::EngineBuilder::state_machine).
     pub(crate) is_replicated_state_machine: bool,
     /// See [`EngineBuilder::accept_journal_loss`](crate::EngineBuilder::accept_journal_loss).
     pub(crate) accept_journal_loss: bool,
-    /// Whether the engine has an object store.
-    pub(crate) tiered: bool,
     /// The part of each partition's policy that does not depend on its topic.
     pub(crate) base_partition_policy: Policy,
 }
@@ -179,22 +175,13 @@ impl PartitionOpener {
         // partition's directory must already exist, that root is therefore set to `dir` itself, so
         // that opening fails instead of creating the directory.
         let was_created = model.was_directory_created(entry.incarnation);
-        let mut must_exist = self.settings.refuses_missing_or_unknown_dirs && was_created;
-        let is_lost = must_exist && self.has_unaccepted_loss(entry);
-        if !self.settings.refuses_missing_or_unknown_dirs
-            && self.settings.tiered
-            && was_created
-            && self.has_unaccepted_loss(entry)
-        {
-            // Given an empty directory, the storage layer continues the log from the end of the
-            // bucket's copy.
-            must_exist = create_dirs(&dir).is_ok();
-        } else if is_lost {
+        let is_lost = was_created && self.has_unaccepted_loss(entry);
+        if is_lost {
             self.events.log_partition_directory_missing(&dir);
         }
         // A topic that has merely lost its only directory so far still creates its other ones.
         let bare = self.bare_mount_points(model).above(&dir, model, &[]);
-        must_exist |= !was_created && bare.is_some_and(|bare| Some(bare) != dir.parent());
+        let must_exist = was_created || bare.is_some_and(|bare| Some(bare) != dir.parent());
         let location = Place {
             root: if must_exist { dir.clone() } else { self.dir.root().to_owned() },
             dir,
@@ -217,8 +204,7 @@ impl PartitionOpener {
     /// The first call, which startup makes, finds them in `model`.
     pub(super) fn bare_mount_points(&self, model: &CatalogModel) -> &BareMountPoints {
         // Otherwise lost directories are created again, and a replica refills them.
-        let keeps_lost = self.settings.refuses_missing_or_unknown_dirs
-            && !self.settings.is_replicated_state_machine;
+        let keeps_lost = !self.settings.is_replicated_state_machine;
         self.bare_mount_points.get_or_init(|| match keeps_lost {
             true => BareMountPoints::find(&self.dir, model),
             false => BareMountPoints::default(),
@@ -280,7 +266,7 @@ impl PartitionOpener {
         let was_created = model.was_directory_created(entry.incarnation);
         if let Some(incarnation) = unexpected_incarnation(&result)
             && self.is_obsolete_incarnation(entry, incarnation)
-            && !(self.settings.refuses_missing_or_unknown_dirs && was_created)
+            && !was_created
         {
             let found = EndedIncarnation { id, incarnation };
             let cleared = match model.has_directory_tombstone(found) {
@@ -347,7 +333,7 @@ impl PartitionOpener {
         let is_newer =
             |group: &u32| (entry.retention_and_groups.next_group..u32::MAX).contains(group);
         let newer: Vec<u32> = report.stored_groups.iter().copied().filter(is_newer).collect();
-        if self.settings.refuses_missing_or_unknown_dirs && !newer.is_empty() {
+        if !newer.is_empty() {
             self.state()
                 .groups_missing_from_catalog
                 .extend(newer.iter().map(|id| GroupId::new(stream, topic, *id)));

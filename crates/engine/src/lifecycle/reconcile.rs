@@ -170,10 +170,6 @@ impl PartitionReconciler {
         });
         drop(model);
         self.trash.remove_in_background(discarded);
-        unlisted.retain(|(_, contents)| {
-            self.open_settings.refuses_missing_or_unknown_dirs
-                || *contents != PartitionDirContents::SegmentsWithoutManifest
-        });
         unlisted.extend(dirs_with_unexpected_incarnation(&opened));
         writer.reserve_ids_of_unlisted_dirs(&unlisted);
         self.record_opened_partitions_in_catalog(writer);

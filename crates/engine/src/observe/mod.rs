@@ -12,6 +12,7 @@
 //! code.
 
 mod events;
+mod faults;
 mod latency;
 mod meter;
 mod panics;
@@ -21,6 +22,7 @@ use corelog_storage::OpenReport;
 
 pub(crate) use corelog_runtime::ticks;
 pub(crate) use events::{EventLogger, ScaledDefaultLimits};
+pub(crate) use faults::Faults;
 pub use latency::{Latencies, Latency, Timed};
 pub use meter::IoStats;
 pub(crate) use meter::ShardLatencyMeter;

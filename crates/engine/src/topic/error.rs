@@ -18,6 +18,16 @@ pub enum OptionError {
         /// The key.
         key: &'static str,
     },
+    /// An existing topic has another value, which a request to open it does not change.
+    #[error(
+        "the existing topic has another value of {key}; leave it unset, or change it with {remedy}"
+    )]
+    Differs {
+        /// The field of [`TopicConfig`](crate::TopicConfig).
+        key: &'static str,
+        /// The method that changes it.
+        remedy: &'static str,
+    },
     /// The value has the wrong type, cannot be parsed or is out of range.
     #[error("{key} = {found} is not allowed: choose {allowed}")]
     Value {

@@ -143,21 +143,26 @@ impl TopicOptions {
         self.explicitly_set_values.contains_key(TopicOption::SegmentSize.key())
     }
 
-    /// Fails if a setting that is fixed at creation differs in `other`. The error names the first
-    /// such setting.
-    pub(crate) fn check_immutable_settings_match(&self, other: &Self) -> Result<(), OptionError> {
-        macro_rules! compare_fields {
+    /// Returns the update that raises this topic's limits to those of `wanted`. Fails if `wanted`
+    /// differs in any other way. A setting that has its default value there is not compared.
+    pub(crate) fn update_to_match(&self, wanted: &Self) -> Result<super::TopicUpdate, OptionError> {
+        let (stored, default) = (&self.config, TopicConfig::default());
+        macro_rules! differs {
+            ($field:ident) => {
+                wanted.config.$field != default.$field && wanted.config.$field != stored.$field
+            };
+        }
+        macro_rules! compare_fixed {
             ($($field:ident),*) => {{
                 // Exhaustive, so that a new field cannot be forgotten.
                 let TopicConfig {
                     partitions: _, compression_algorithm: _, message_expiry: _, max_topic_size: _,
-                    $($field),*
-                } = other.config;
-                [$((stringify!($field), self.config.$field != $field)),*]
+                    segment_bytes: _, $($field: _),*
+                } = default;
+                [$((stringify!($field), differs!($field))),*]
             }};
         }
-        let fields = compare_fields!(
-            segment_bytes,
+        let fixed = compare_fixed!(
             enforce_fsync,
             messages_required_to_save,
             size_of_messages_required_to_save,
@@ -166,14 +171,43 @@ impl TopicOptions {
             index_step,
             verify_reads
         );
-        let [ours, theirs] = [self, other].map(|options| options.persisted_offsets() == Some(true));
-        let offsets = (TopicOption::ConsumerOffsetDurability.key(), ours != theirs);
-        // A segment size that a size limit has selected is not a setting.
-        let is_selected = !self.has_explicit_segment_size() && !other.has_explicit_segment_size();
-        let settings =
-            fields.into_iter().filter(|(key, _)| !is_selected || *key != "segment_bytes");
-        let differing = settings.chain([offsets]).find(|(_, differs)| *differs);
-        differing.map_or(Ok(()), |(key, _)| Err(OptionError::Fixed { key }))
+        let is_persisted = self.persisted_offsets() == Some(true);
+        let others = [
+            // A segment size that a size limit has selected is not a setting.
+            ("segment_bytes", wanted.has_explicit_segment_size() && differs!(segment_bytes)),
+            (
+                TopicOption::ConsumerOffsetDurability.key(),
+                wanted.persisted_offsets().is_some_and(|it| it != is_persisted),
+            ),
+        ];
+        if let Some((key, _)) = fixed.into_iter().chain(others).find(|(_, differs)| *differs) {
+            return Err(OptionError::Fixed { key });
+        }
+        let conflict = |key, remedy| Err(OptionError::Differs { key, remedy });
+        if differs!(partitions) {
+            return conflict("partitions", "`Catalog::add_partitions` or `remove_partitions`");
+        }
+        if differs!(compression_algorithm) {
+            return conflict("compression_algorithm", "`Catalog::alter_topic`");
+        }
+        let mut update = super::TopicUpdate::new();
+        let TopicConfig { max_topic_size, message_expiry, .. } = wanted.config;
+        if differs!(max_topic_size) {
+            if stored.max_topic_size.is_none_or(|it| Some(it) > max_topic_size) {
+                return conflict(
+                    "max_topic_size",
+                    "`Topic::set_max_bytes`, which deletes messages",
+                );
+            }
+            update = update.max_topic_size(max_topic_size);
+        }
+        if differs!(message_expiry) {
+            if stored.message_expiry.is_none_or(|it| Some(it) > message_expiry) {
+                return conflict("message_expiry", "`Topic::set_max_age`, which deletes messages");
+            }
+            update = update.message_expiry(message_expiry);
+        }
+        Ok(update)
     }
 
     /// The effective values.

@@ -153,18 +153,26 @@ fn assert_only_expected_partition_dirs(data: &Path, wanted: &BTreeMap<PathBuf, u
 
 /// Applies `change` to the data directory `data`. Returns the contents of the catalog file right
 /// after the commit, when it still has the tombstones of the directories to delete.
-fn commit_change_and_read_catalog(data: &Path, change: CatalogChange) -> Vec<u8> {
+/// `completed` is a copy in which the change was carried out.
+fn commit_change_and_read_catalog(data: &Path, completed: &Path, change: CatalogChange) -> Vec<u8> {
     let (engine, client) = reopen_and_assert_clean_shutdown(data, 1);
     // Deleting a partition moves its directory into `trash/`. A regular file at that path makes the
     // move fail after the commit, so the tombstones stay in the catalog.
     fs::write(data.join("trash"), "").expect("nothing was deleted yet");
+    // Likewise, a file at the path of a new partition makes its creation fail after the commit.
+    let new_dirs = incarnations_on_disk(completed).into_keys().map(|path| data.join(path));
+    let obstacles: Vec<_> = new_dirs.filter(|path| !path.exists()).collect();
+    for path in &obstacles {
+        fs::create_dir_all(path.parent().expect("it has one")).expect("there is room");
+        fs::write(path, "").expect("there is room");
+    }
     let _ = change(&client);
     let catalog = fs::read(data.join("catalog.redb")).expect("it is there");
     drop(engine);
-    fs::remove_file(data.join("trash")).expect("it is there");
-    drop(
-        builder(data, 1).strict_directories(false).open().expect("the start completes the change"),
-    );
+    for path in obstacles.iter().chain([&data.join("trash")]) {
+        fs::remove_file(path).expect("it is there");
+    }
+    drop(builder(data, 1).open().expect("the start completes the change"));
     catalog
 }
 
@@ -182,7 +190,7 @@ fn startup_completes_a_catalog_change_after_a_crash_at_any_step() {
         let wanted = batches_by_partition(&client);
         engine.close_blocking().expect("nothing is wrong");
         copy_dir(&before, &after);
-        let catalog = commit_change_and_read_catalog(&after, *change);
+        let catalog = commit_change_and_read_catalog(&after, &live, *change);
         assert!(
             incarnations_on_disk(&after).keys().eq(incarnations_on_disk(&live).keys()),
             "{what}"
@@ -205,7 +213,7 @@ fn startup_completes_a_catalog_change_after_a_crash_at_any_step() {
             fs::write(data.join("catalog.redb"), &catalog).expect("it is there");
             steps[..taken].iter().for_each(|step| apply_dir_operation(step, &data, &after));
             for restart in 0..2 {
-                let engine = builder(&data, 1 + restart).strict_directories(false).open();
+                let engine = builder(&data, 1 + restart).open();
                 let engine = engine.unwrap_or_else(|error| panic!("{what}: {error}"));
                 let client = engine.client();
                 assert_eq!(batches_by_partition(&client), wanted, "{what}");

@@ -38,7 +38,7 @@ fn concurrent_and_repeated_ensure_topic_calls_return_the_same_partitions() {
 }
 
 #[test]
-fn ensure_topic_checks_only_immutable_options_and_creates_nothing_on_failure() {
+fn ensure_topic_refuses_other_settings_and_creates_nothing_on_failure() {
     let engine = builder(&fresh_dir("ensure_options"), 1).open().unwrap();
     let catalog = engine.client().catalog();
     let ensure = |config: TopicConfig| catalog.ensure_topic("shop", "orders", config).wait();
@@ -46,12 +46,11 @@ fn ensure_topic_checks_only_immutable_options_and_creates_nothing_on_failure() {
     assert_eq!(catalog.streams(), []);
     let ids = ensure(small_segments_config()).unwrap();
     let (before, message_expiry) = (catalog.topic("shop", "orders"), Some(Duration::from_secs(1)));
-    assert_eq!(
-        ensure(TopicConfig { partitions: 2, message_expiry, ..small_segments_config() }).unwrap(),
-        ids
-    );
+    assert_eq!(ensure(TopicConfig::default()).unwrap(), ids);
+    ensure(TopicConfig { partitions: 2, ..small_segments_config() }).unwrap_err();
+    ensure(TopicConfig { message_expiry, ..small_segments_config() }).unwrap_err();
     for (config, name) in [
-        (TopicConfig::default(), "segment_bytes"),
+        (TopicConfig { segment_bytes: 16 << 20, ..TopicConfig::default() }, "segment_bytes"),
         (TopicConfig { enforce_fsync: true, ..small_segments_config() }, "enforce_fsync"),
         (TopicConfig { verify_reads: false, ..small_segments_config() }, "verify_reads"),
     ] {

@@ -65,8 +65,7 @@ fn toggling_the_journal_after_a_clean_close_loses_nothing() {
     ledger.append_and_record(&client, &first_partitions(4), 2, 100);
     engine.close_blocking().unwrap();
     for is_on in [true, true, false, true, false] {
-        let (engine, client) =
-            open_engine(journaled_builder(&dir, 2).journal(is_on).strict_directories(true));
+        let (engine, client) = open_engine(journaled_builder(&dir, 2).journal(is_on));
         assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
         ledger.append_and_record(&client, &first_partitions(4), 2, 100);
         assert_eq!(
@@ -132,7 +131,7 @@ fn enabling_the_journal_after_a_crash_loses_nothing() {
 fn disabling_the_journal_after_a_crash_replays_it_and_downgrades_the_catalog_format() {
     let (dir, mut ledger) = crash_image_with_journaled_batches("journal_disable");
     assert_eq!(catalog_format_version(&dir), 4);
-    let (engine, client) = open_engine(builder(&dir, 2).strict_directories(true));
+    let (engine, client) = open_engine(builder(&dir, 2));
     assert_eq!((replayed_batch_count(&engine), dir.join("journal").exists()), (12, false));
     ledger.append_and_record(&client, &first_partitions(4), 1, 100);
     engine.close_blocking().unwrap();
@@ -428,7 +427,7 @@ fn journaled_batches_are_replayed_after_the_catalog_is_rebuilt() {
             drop(journaled_builder(&dir, 2).open());
         }
         assert_eq!(rebuild_catalog(&dir, TopicConfig::default()).unwrap().topics.len(), 1);
-        let (engine, client) = open_engine(journaled_builder(&dir, 2).strict_directories(true));
+        let (engine, client) = open_engine(journaled_builder(&dir, 2));
         assert_eq!(replayed_batch_count(&engine), 12, "started first: {is_started_first}");
         ledger.append_and_record(&client, &first_partitions(4), 1, 100);
         ledger.assert_stored(&client);
@@ -488,7 +487,7 @@ fn purged_and_deleted_backlogs_are_released_and_never_replayed() {
     ledger.append_and_record(&client, &[PARTITION], 1, 100);
     wait_for_trash_to_shrink_to(&dir, 0);
     let dir = copy_as_crash_image(&client, &dir, "crashed");
-    let (engine, client) = open_engine(journaled_builder(&dir, 1).strict_directories(true));
+    let (engine, client) = open_engine(journaled_builder(&dir, 1));
     assert_eq!((replayed_batch_count(&engine), engine.opened().partitions), (4, 3));
     assert!(!partition_dir(&dir, deleted).exists() && engine.opened().unlisted.is_empty());
     assert_eq!(journal_files(&dir), ["0.journal"]);

@@ -48,7 +48,7 @@ fn unused_partitions_have_statistics_but_no_directory() {
     };
     check(&client);
     engine.close_blocking().unwrap();
-    let (engine, client) = open_engine(journaled_builder(&dir, 3).strict_directories(true));
+    let (engine, client) = open_engine(journaled_builder(&dir, 3));
     let opened = engine.opened();
     assert_eq!((opened.partitions, opened.deferred, opened.not_clean.len()), (4, 3, 0));
     check(&client);
@@ -57,7 +57,7 @@ fn unused_partitions_have_statistics_but_no_directory() {
 
     // Directories are created lazily only if the journal is enabled. A startup without it creates
     // the missing ones.
-    let (engine, client) = open_engine(builder(&dir, 1).strict_directories(true));
+    let (engine, client) = open_engine(builder(&dir, 1));
     assert_eq!(
         (engine.opened().partitions, partitions_with_directories(&dir)),
         (4, vec![0, 1, 2, 3])
@@ -167,7 +167,7 @@ fn a_lost_directory_is_distinguished_from_one_that_was_never_created() {
         fs::remove_dir_all(partition_dir(&dir, PARTITION)).unwrap();
         for (is_on, is_lazy) in [(true, false), (true, true), (false, false)] {
             let builder = journaled_builder(&dir, 1).journal(is_on).open_lazily(is_lazy);
-            let (engine, client) = open_engine(builder.strict_directories(true));
+            let (engine, client) = open_engine(builder);
             let failed = engine.opened().not_clean.iter().filter(|(_, result)| result.is_err());
             assert_eq!(failed.count(), usize::from(!is_lazy));
             let error =

@@ -16,8 +16,8 @@ use crate::support::{
     tagged_batch, wait_for_retention_pass,
 };
 
-fn open_with_strict_directories(dir: &Path) -> Engine {
-    builder(dir, 2).strict_directories(true).open().unwrap()
+fn open_two_shards(dir: &Path) -> Engine {
+    builder(dir, 2).open().unwrap()
 }
 
 /// Creates a topic with `batches` batches.
@@ -34,7 +34,7 @@ fn create_filled_topic(client: &Client, name: &str, batches: u64) -> PartitionId
 
 /// Opens `dir`, and returns `stream/topic=batches` for every topic.
 fn topic_summaries(dir: &Path) -> Vec<String> {
-    let engine = open_with_strict_directories(dir);
+    let engine = open_two_shards(dir);
     let (client, mut all) = (engine.client(), Vec::new());
     for stream in client.catalog().streams() {
         for topic in client.catalog().topics(stream.id).unwrap() {
@@ -49,44 +49,42 @@ fn topic_summaries(dir: &Path) -> Vec<String> {
 /// Runs `change`, then puts back the catalog from before it.
 fn apply_change_then_restore_old_catalog(dir: &Path, change: impl FnOnce(&Client)) {
     let saved = fs::read(dir.join("catalog.redb")).unwrap();
-    change(&open_with_strict_directories(dir).client());
+    change(&open_two_shards(dir).client());
     fs::write(dir.join("catalog.redb"), saved).unwrap();
 }
 
 #[test]
 fn an_engine_with_an_outdated_catalog_neither_serves_nor_deletes_newer_topics() {
-    for strict in [false, true] {
-        let dir = fresh_dir(&format!("old_catalog_{strict}"));
-        create_filled_topic(&open_with_strict_directories(&dir).client(), "old", 1);
-        apply_change_then_restore_old_catalog(&dir, |client| {
-            create_filled_topic(client, "a", 2);
-            create_filled_topic(client, "b", 3);
-        });
-        let engine = builder(&dir, 1).strict_directories(strict).open().unwrap();
-        assert_eq!(
-            engine.opened().unlisted,
-            [1, 2].map(|topic| partition_dir(&dir, PartitionId { topic, ..PARTITION }))
-        );
-        create_filled_topic(&engine.client(), "new", 0);
-        assert!(rebuild_catalog(&dir, TopicConfig::default()).is_err(), "the directory is locked");
-        drop(engine);
-        assert_eq!(topic_summaries(&dir), ["s/old=1", "s/new=0"]);
-        let rebuilt = rebuild_catalog(&dir, TopicConfig::default()).unwrap();
-        assert!(rebuilt.previous.unwrap().is_file());
-        assert_eq!(topic_summaries(&dir), ["s/old=1", "s/topic-1=2", "s/topic-2=3", "s/new=0"]);
-        assert!(rebuild_catalog(&dir, TopicConfig::default()).unwrap().topics.is_empty());
-    }
+    let dir = fresh_dir("old_catalog");
+    create_filled_topic(&open_two_shards(&dir).client(), "old", 1);
+    apply_change_then_restore_old_catalog(&dir, |client| {
+        create_filled_topic(client, "a", 2);
+        create_filled_topic(client, "b", 3);
+    });
+    let engine = builder(&dir, 1).open().unwrap();
+    assert_eq!(
+        engine.opened().unlisted,
+        [1, 2].map(|topic| partition_dir(&dir, PartitionId { topic, ..PARTITION }))
+    );
+    create_filled_topic(&engine.client(), "new", 0);
+    assert!(rebuild_catalog(&dir, TopicConfig::default()).is_err(), "the directory is locked");
+    drop(engine);
+    assert_eq!(topic_summaries(&dir), ["s/old=1", "s/new=0"]);
+    let rebuilt = rebuild_catalog(&dir, TopicConfig::default()).unwrap();
+    assert!(rebuilt.previous.unwrap().is_file());
+    assert_eq!(topic_summaries(&dir), ["s/old=1", "s/topic-1=2", "s/topic-2=3", "s/new=0"]);
+    assert!(rebuild_catalog(&dir, TopicConfig::default()).unwrap().topics.is_empty());
 }
 
 #[test]
 fn an_outdated_catalog_does_not_serve_a_newer_topic_that_reused_a_topic_id() {
     let dir = fresh_dir("reused_id");
-    create_filled_topic(&open_with_strict_directories(&dir).client(), "old", 1);
+    create_filled_topic(&open_two_shards(&dir).client(), "old", 1);
     apply_change_then_restore_old_catalog(&dir, |client| {
         client.catalog().delete_topic("s", "old").wait().unwrap();
         create_filled_topic(client, "secret", 2);
     });
-    assert_eq!(open_with_strict_directories(&dir).opened().partitions, 0);
+    assert_eq!(open_two_shards(&dir).opened().partitions, 0);
     apply_change_then_restore_old_catalog(&dir, |client| {
         client.catalog().delete_stream("s").wait().unwrap()
     });
@@ -97,20 +95,20 @@ fn an_outdated_catalog_does_not_serve_a_newer_topic_that_reused_a_topic_id() {
 #[test]
 fn rebuilding_an_outdated_catalog_recovers_newer_partitions_and_group_offsets() {
     let dir = fresh_dir("old_catalog_parts");
-    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 3);
+    create_filled_topic(&open_two_shards(&dir).client(), "t", 3);
     apply_change_then_restore_old_catalog(&dir, |client| {
         client.catalog().add_partitions("s", "t", 1).wait().unwrap();
         client.catalog().create_group("s", "t", "g").wait().unwrap();
         client.store_offset(PARTITION, ConsumerKey::group(0), 1, Ack::Durable).wait().unwrap();
     });
-    let engine = open_with_strict_directories(&dir);
+    let engine = open_two_shards(&dir);
     let catalog = engine.client().catalog();
     let refused = catalog.add_partitions("s", "t", 1).wait();
     assert!(matches!(refused, Err(ChangeError::Unlisted { .. })), "{refused:?}");
     assert_eq!(catalog.create_group("s", "t", "other").wait().unwrap().2, 1);
     drop(engine);
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
-    let engine = open_with_strict_directories(&dir);
+    let engine = open_two_shards(&dir);
     assert_eq!(engine.client().catalog().topic("s", "t").unwrap().partitions.len(), 2);
     assert_eq!(engine.client().offset(PARTITION, ConsumerKey::group(0)).wait().unwrap(), Some(1));
 }
@@ -118,7 +116,7 @@ fn rebuilding_an_outdated_catalog_recovers_newer_partitions_and_group_offsets() 
 #[test]
 fn a_lost_or_damaged_catalog_is_rebuilt() {
     let dir = fresh_dir("lost_catalog");
-    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 3);
+    create_filled_topic(&open_two_shards(&dir).client(), "t", 3);
     let catalog = dir.join("catalog.redb");
     for junk in [None, Some(0), Some(100_000)] {
         junk.map_or_else(|| fs::remove_file(&catalog), |len| fs::write(&catalog, vec![7; len]))
@@ -143,7 +141,7 @@ fn an_iggy_data_directory_is_refused_until_a_catalog_is_built_for_it() {
     }
     let offset = corelog::format::OffsetRecord { offset: 77 }.encode();
     fs::write(partition_dir(&dir, id).join("offsets/groups/4"), offset).unwrap();
-    let error = builder(&dir, 1).strict_directories(true).open().map(drop).unwrap_err().to_string();
+    let error = builder(&dir, 1).open().map(drop).unwrap_err().to_string();
     assert!(error.contains("streams/2/topics/5/partitions/0"), "{error}");
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
     let engine = builder(&dir, 1).open().unwrap();
@@ -155,15 +153,12 @@ fn an_iggy_data_directory_is_refused_until_a_catalog_is_built_for_it() {
 #[test]
 fn a_moved_directory_is_reported_and_works_through_a_symlink() {
     let dir = fresh_dir("moved").join("data");
-    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 2);
+    create_filled_topic(&open_two_shards(&dir).client(), "t", 2);
     let (partition, elsewhere) = (partition_dir(&dir, PARTITION), dir.with_file_name("elsewhere"));
     for level in partition.ancestors().take(6) {
         fs::rename(level, &elsewhere).unwrap();
-        let error = open_with_strict_directories(&dir)
-            .client()
-            .watermarks_blocking(PARTITION)
-            .unwrap_err()
-            .to_string();
+        let error =
+            open_two_shards(&dir).client().watermarks_blocking(PARTITION).unwrap_err().to_string();
         assert!(error.contains(partition.to_str().unwrap()), "{error}");
         symlink(&elsewhere, level).expect("nothing was created in its place");
         assert_eq!(topic_summaries(&dir), ["s/t=2"]);
@@ -174,9 +169,9 @@ fn a_moved_directory_is_reported_and_works_through_a_symlink() {
     symlink(&elsewhere, &partition).unwrap();
     fs::write(elsewhere.join("notes"), "the operator's").unwrap();
     let before = file_names(&elsewhere, "");
-    open_with_strict_directories(&dir).client().catalog().purge_topic("s", "t").wait().unwrap();
+    open_two_shards(&dir).client().catalog().purge_topic("s", "t").wait().unwrap();
     assert!(topic_summaries(&dir) == ["s/t=0"] && partition.is_symlink());
-    open_with_strict_directories(&dir).client().catalog().delete_topic("s", "t").wait().unwrap();
+    open_two_shards(&dir).client().catalog().delete_topic("s", "t").wait().unwrap();
     assert_eq!(file_names(&elsewhere, ""), before);
 }
 
@@ -189,9 +184,9 @@ fn copy_dir(from: &Path, to: &Path) {
 #[test]
 fn the_backup_of_a_deleted_topic_can_be_restored() {
     let dir = fresh_dir("restored_topic").join("data");
-    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 2);
+    create_filled_topic(&open_two_shards(&dir).client(), "t", 2);
     copy_dir(&dir.join("streams"), &dir.with_file_name("backup"));
-    open_with_strict_directories(&dir).client().catalog().delete_topic("s", "t").wait().unwrap();
+    open_two_shards(&dir).client().catalog().delete_topic("s", "t").wait().unwrap();
     copy_dir(&dir.with_file_name("backup"), &dir.join("streams"));
     assert!(topic_summaries(&dir).is_empty());
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
@@ -202,40 +197,26 @@ fn the_backup_of_a_deleted_topic_can_be_restored() {
 fn a_directory_copy_cannot_delete_a_symlinked_partition_that_the_original_uses() {
     let dir = fresh_dir("shared_link").join("data");
     let (other, elsewhere) = (dir.with_file_name("copy"), dir.with_file_name("elsewhere"));
-    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 2);
+    create_filled_topic(&open_two_shards(&dir).client(), "t", 2);
     fs::rename(partition_dir(&dir, PARTITION), &elsewhere).unwrap();
     symlink(&elsewhere, partition_dir(&dir, PARTITION)).unwrap();
     copy_dir(&dir, &other);
-    let original = open_with_strict_directories(&dir);
-    let error = open_with_strict_directories(&other)
-        .client()
-        .catalog()
-        .delete_topic("s", "t")
-        .wait()
-        .unwrap_err();
+    let original = open_two_shards(&dir);
+    let error =
+        open_two_shards(&other).client().catalog().delete_topic("s", "t").wait().unwrap_err();
     assert!(error.to_string().contains("another engine"), "{error}");
     drop(original);
     assert_eq!(topic_summaries(&dir), ["s/t=2"]);
-    open_with_strict_directories(&dir).client().catalog().delete_topic("s", "t").wait().unwrap();
+    open_two_shards(&dir).client().catalog().delete_topic("s", "t").wait().unwrap();
     assert!(!partition_dir(&dir, PARTITION).is_symlink());
 }
 
 #[test]
 fn after_a_catalog_rebuild_a_topic_inherits_nothing_from_an_older_topic_with_its_id() {
     let dir = fresh_dir("replaced_topic");
-    create_filled_topic(&open_with_strict_directories(&dir).client(), "old", 1);
-    open_with_strict_directories(&dir)
-        .client()
-        .catalog()
-        .add_partitions("s", "old", 3)
-        .wait()
-        .unwrap();
-    open_with_strict_directories(&dir)
-        .client()
-        .catalog()
-        .create_group("s", "old", "billing")
-        .wait()
-        .unwrap();
+    create_filled_topic(&open_two_shards(&dir).client(), "old", 1);
+    open_two_shards(&dir).client().catalog().add_partitions("s", "old", 3).wait().unwrap();
+    open_two_shards(&dir).client().catalog().create_group("s", "old", "billing").wait().unwrap();
     apply_change_then_restore_old_catalog(&dir, |client| {
         client.catalog().delete_topic("s", "old").wait().unwrap();
         create_filled_topic(client, "new", 2);
@@ -243,7 +224,7 @@ fn after_a_catalog_rebuild_a_topic_inherits_nothing_from_an_older_topic_with_its
         client.store_offset(PARTITION, ConsumerKey::group(0), 1, Ack::Durable).wait().unwrap();
     });
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
-    let engine = open_with_strict_directories(&dir);
+    let engine = open_two_shards(&dir);
     let catalog = engine.client().catalog();
     assert_eq!(catalog.topic(0, 0).unwrap().partitions.len(), 1);
     assert_eq!(&*catalog.group(0, 0, 0).unwrap().name, "group-0");
@@ -257,13 +238,13 @@ fn a_deletion_in_a_directory_copy_keeps_the_symlinked_data_of_the_original() {
     for level in 0..5 {
         let dir = fresh_dir(&format!("stopped_original_{level}")).join("data");
         let (other, elsewhere) = (dir.with_file_name("copy"), dir.with_file_name("elsewhere"));
-        create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 2);
+        create_filled_topic(&open_two_shards(&dir).client(), "t", 2);
         let link = partition_dir(&dir, PARTITION).ancestors().nth(level).unwrap().to_owned();
         fs::rename(&link, &elsewhere).unwrap();
         symlink(&elsewhere, &link).unwrap();
         copy_dir(&dir, &other);
-        open_with_strict_directories(&other).client().catalog().delete_stream("s").wait().unwrap();
-        create_filled_topic(&open_with_strict_directories(&other).client(), "t", 1);
+        open_two_shards(&other).client().catalog().delete_stream("s").wait().unwrap();
+        create_filled_topic(&open_two_shards(&other).client(), "t", 1);
         assert_eq!(topic_summaries(&other), ["s/t=1"]);
         assert_eq!(topic_summaries(&dir), ["s/t=2"]);
     }
@@ -273,12 +254,12 @@ fn a_deletion_in_a_directory_copy_keeps_the_symlinked_data_of_the_original() {
 fn purging_a_symlinked_topic_keeps_the_old_log_under_another_name() {
     let dir = fresh_dir("linked_topic").join("data");
     let (topic, elsewhere) = (dir.join("streams/0/topics/0"), dir.with_file_name("elsewhere"));
-    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 2);
+    create_filled_topic(&open_two_shards(&dir).client(), "t", 2);
     fs::rename(&topic, &elsewhere).unwrap();
     symlink(&elsewhere, &topic).unwrap();
     let log = "00000000000000000000.log";
     let written = fs::read(partition_dir(&dir, PARTITION).join(log)).unwrap();
-    open_with_strict_directories(&dir).client().catalog().purge_topic("s", "t").wait().unwrap();
+    open_two_shards(&dir).client().catalog().purge_topic("s", "t").wait().unwrap();
     assert!(topic_summaries(&dir) == ["s/t=0"] && topic.is_symlink());
     let partitions = elsewhere.join("partitions");
     let [_, aside] = &file_names(&partitions, "")[..] else { panic!("the old log is gone") };
@@ -289,11 +270,11 @@ fn purging_a_symlinked_topic_keeps_the_old_log_under_another_name() {
 fn a_catalog_rebuild_resets_the_name_of_a_stream_that_holds_another_streams_topic() {
     let dir = fresh_dir("restored_into_another_stream").join("data");
     let (topic, backup) = (dir.join("streams/0/topics/1"), dir.with_file_name("backup"));
-    create_filled_topic(&open_with_strict_directories(&dir).client(), "a", 1);
-    create_filled_topic(&open_with_strict_directories(&dir).client(), "b", 2);
+    create_filled_topic(&open_two_shards(&dir).client(), "a", 1);
+    create_filled_topic(&open_two_shards(&dir).client(), "b", 2);
     copy_dir(&topic, &backup);
-    open_with_strict_directories(&dir).client().catalog().delete_stream("s").wait().unwrap();
-    create_filled_topic(&open_with_strict_directories(&dir).client(), "newer", 3);
+    open_two_shards(&dir).client().catalog().delete_stream("s").wait().unwrap();
+    create_filled_topic(&open_two_shards(&dir).client(), "newer", 3);
     copy_dir(&backup, &topic);
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
     assert_eq!(topic_summaries(&dir), ["stream-0/newer=3", "stream-0/topic-1=2"]);
@@ -302,7 +283,7 @@ fn a_catalog_rebuild_resets_the_name_of_a_stream_that_holds_another_streams_topi
 #[test]
 fn a_catalog_rebuild_distinguishes_a_copied_directory_from_a_moved_one() {
     let dir = fresh_dir("copied_partition");
-    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 1);
+    create_filled_topic(&open_two_shards(&dir).client(), "t", 1);
     let error = || rebuild_catalog(&dir, TopicConfig::default()).unwrap_err().to_string();
     copy_dir(&dir.join("streams/0/topics/0"), &dir.join("streams/0/topics/1"));
     assert!(error().contains("a copy of streams/0/topics/0/partitions/0"), "{}", error());
@@ -316,9 +297,9 @@ fn an_emptied_directory_is_not_served_until_the_loss_is_accepted() {
     let (partition, marker) =
         (partition_dir(&dir, PARTITION), partition_dir(&dir, PARTITION).join("accept-loss"));
     let empty = || fs::remove_dir_all(&partition).and_then(|()| fs::create_dir(&partition));
-    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 2);
+    create_filled_topic(&open_two_shards(&dir).client(), "t", 2);
     empty().unwrap();
-    let engine = open_with_strict_directories(&dir);
+    let engine = open_two_shards(&dir);
     assert!(engine.client().reopen_partition_blocking(PARTITION).is_err());
     let error = engine.client().watermarks_blocking(PARTITION).unwrap_err().to_string();
     assert!(error.contains(partition.to_str().unwrap()), "{error}");
@@ -330,15 +311,14 @@ fn an_emptied_directory_is_not_served_until_the_loss_is_accepted() {
     fs::write(&marker, "").unwrap();
     assert!(topic_summaries(&dir) == ["s/t=0"] && !marker.exists());
     empty().unwrap();
-    assert_eq!(open_with_strict_directories(&dir).opened().partitions, 0);
+    assert_eq!(open_two_shards(&dir).opened().partitions, 0);
     assert_eq!(builder(&dir, 1).open().unwrap().opened().partitions, 0);
-    assert_eq!(builder(&dir, 1).strict_directories(false).open().unwrap().opened().partitions, 1);
 }
 
 #[test]
 fn startup_completes_an_interrupted_topic_creation_that_left_an_empty_directory() {
     let dir = fresh_dir("interrupted_creation");
-    let (engine, partition) = (open_with_strict_directories(&dir), partition_dir(&dir, PARTITION));
+    let (engine, partition) = (open_two_shards(&dir), partition_dir(&dir, PARTITION));
     let catalog = engine.client().catalog();
     catalog.create_stream("s").wait().unwrap();
     // The catalog commits the topic, but its directory cannot be created.

@@ -14,9 +14,9 @@ use corelog_testkit::wait::{WAIT_TIMEOUT, poll_with_timeout};
 
 use crate::callers::block_on;
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, file_names, fresh_dir,
-    open_and_adopt_segments, open_with_topic, partition_dir, poll_to_end,
-    reopen_and_assert_clean_shutdown, small_segments_config, tagged_batch,
+    PARTITION, SentBatch, assert_same_batches, builder, fresh_dir, open_and_adopt_segments,
+    open_with_topic, partition_dir, poll_to_end, reopen_and_assert_clean_shutdown,
+    small_segments_config, tagged_batch,
 };
 
 const HOUR_US: u64 = 3_600_000_000;
@@ -197,10 +197,10 @@ fn the_engine_opens_and_serves_intact_data_despite_damaged_partitions() {
     engine.close_blocking().expect("what is open closes in order");
 }
 
-/// A directory of an earlier incarnation occupies the path of its successor. It is moved to the
-/// trash intact. The partition starts empty, and the startup report shows that.
+/// A directory of an earlier incarnation occupies the path of its successor. Its messages are
+/// not served, and the partition does not start again at offset 0.
 #[test]
-fn a_directory_of_an_earlier_incarnation_is_moved_to_the_trash_intact() {
+fn a_directory_of_an_earlier_incarnation_is_neither_served_nor_changed() {
     let dir = fresh_dir("other_incarnation");
     let (streams, earlier) = (dir.join("streams"), dir.join("earlier"));
     for round in 1..=2 {
@@ -214,21 +214,12 @@ fn a_directory_of_an_earlier_incarnation_is_moved_to_the_trash_intact() {
     }
     fs::remove_dir_all(&streams).expect("it is closed");
     fs::rename(&earlier, &streams).expect("it is closed");
-    let engine = builder(&dir, 1)
-        .strict_directories(false)
-        .open()
-        .expect("one partition never stops the engine");
-    let [(PARTITION, Ok(report))] = &engine.opened().not_clean[..] else {
-        panic!("{:?}", engine.opened());
-    };
-    assert!(report.created, "{report:?}");
-    let marks = engine.client().watermarks_blocking(PARTITION).expect("it is open");
-    assert_eq!(marks.appended(), 0);
+    let engine = builder(&dir, 1).open().expect("one partition never stops the engine");
+    assert!(matches!(&engine.opened().not_clean[..], [(PARTITION, Err(_))]));
+    engine.client().watermarks_blocking(PARTITION).expect_err("it is not served");
     engine.close_blocking().expect("nothing is wrong");
-    let trash = dir.join("trash");
-    let moved = trash.join(&file_names(&trash, "")[0]);
-    let log = fs::read(moved.join("00000000000000000000.log")).expect("it was moved whole");
-    assert!(log[256..] == tagged_batch(1, 2, 3_000)[256..]);
+    let log = fs::read(partition_dir(&dir, PARTITION).join("00000000000000000000.log"));
+    assert!(log.expect("it stays")[256..] == tagged_batch(1, 2, 3_000)[256..]);
 }
 
 /// If two partitions' manifests or directories were swapped, only an operator can sort them out.

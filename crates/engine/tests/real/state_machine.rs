@@ -32,14 +32,14 @@ fn replicate_catalog_change<T>(nodes: &[&Client], change: impl FnOnce(&Catalog) 
 }
 
 fn open_node(name: &str) -> (Engine, Client) {
-    open_engine(builder(&fresh_dir(name), 2).strict_directories(true))
+    open_engine(builder(&fresh_dir(name), 2))
 }
 
 #[test]
 fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
     let (_one, leader) = open_node("catalog_leader");
     let dir = fresh_dir("catalog_follower");
-    let (engine, follower) = open_engine(builder(&dir, 1).strict_directories(true));
+    let (engine, follower) = open_engine(builder(&dir, 1));
     create_topic(&leader, TopicConfig::default());
     let both = [&leader, &follower];
     both.iter().for_each(|node| node.catalog().import(leader.catalog().export()).wait().unwrap());
@@ -47,7 +47,7 @@ fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
     // the leader's. The final comparison then detects a follower that does not use the leader's
     // incarnations.
     engine.close_blocking().unwrap();
-    let (engine, follower) = open_engine(builder(&dir, 1).strict_directories(true));
+    let (engine, follower) = open_engine(builder(&dir, 1));
     follower.catalog().import(follower.catalog().export()).wait().unwrap();
     let both = [&leader, &follower];
     let progress = follower.catalog().progress();

@@ -86,7 +86,8 @@ pub(crate) fn small_limits() -> Limits {
 
 pub(crate) fn builder(dir: &Path, shards: usize) -> EngineBuilder {
     let builder = Engine::builder(dir).runtime(chosen::runtime_under_test());
-    builder.shards(shards).pin(false).limits(small_limits())
+    // Many tests inspect a failed partition, and then reopen it.
+    builder.shards(shards).reopen_automatically(false).pin(false).limits(small_limits())
 }
 
 /// Opens an engine on a fresh directory, and creates topic 0 of stream 0.
@@ -94,10 +95,14 @@ pub(crate) fn open_with_topic(dir: &Path, shards: usize, config: TopicConfig) ->
     open_and_create_topic(builder(dir, shards), config)
 }
 
-/// Opens an engine on a directory without a catalog, and creates a topic that adopts the segments
+/// Opens an engine on a directory without a catalog, after rebuilding one that lists the segments
 /// in the directory of `PARTITION`.
 pub(crate) fn open_and_adopt_segments(dir: &Path) -> (Engine, Client) {
-    open_and_create_topic(builder(dir, 1).strict_directories(false), TopicConfig::default())
+    corelog::streams::rebuild_catalog(dir, TopicConfig::default())
+        .expect("the directory is closed");
+    let engine = builder(dir, 1).open().expect("the rebuilt catalog opens");
+    let client = engine.client();
+    (engine, client)
 }
 
 fn open_and_create_topic(builder: EngineBuilder, config: TopicConfig) -> (Engine, Client) {

@@ -37,7 +37,7 @@ fn every_released_format_opens_intact_after_a_close_and_after_a_kill() {
     for format in 1..=3 {
         let dir = unpack_fixture(format, "whole");
         for (ending, appended) in [("closed", 0), ("closed", 1), ("killed", 0), ("killed", 1)] {
-            let engine = builder(&dir.join(ending), 2).strict_directories(true).open().unwrap();
+            let engine = builder(&dir.join(ending), 2).open().unwrap();
             let (client, opened) = (engine.client(), engine.opened());
             assert_eq!((opened.partitions, opened.unlisted.len()), (4, 0), "{opened:?}");
             assert!(
@@ -66,7 +66,7 @@ fn the_journal_of_format_3_is_replayed_and_its_unused_partitions_are_not_lost() 
     for (ending, batches) in [("closed", 0), ("killed", 12)] {
         let dir = dir.join(ending);
         assert_eq!(catalog_format_version(&dir), 4);
-        let (engine, client) = open_engine(journaled_builder(&dir, 3).strict_directories(true));
+        let (engine, client) = open_engine(journaled_builder(&dir, 3));
         assert_eq!((replayed_batch_count(&engine), engine.opened().deferred), (batches, 2));
         assert!(!partition_dir(&dir, idle).exists() && !dir.join("journal/quarantine").exists());
         assert_eq!(

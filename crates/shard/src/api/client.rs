@@ -153,7 +153,9 @@ impl Client {
         ack: Ack,
     ) -> AppendCall {
         let append = |batch| self.append_via_mailbox(partition, batch, ack);
-        self.build_batch(partition, messages).map_or_else(Call::refused, append)
+        self.build_batch(partition, messages)
+            .map(UnsentBatch::Verified)
+            .map_or_else(Call::refused, append)
     }
 
     fn append_via_mailbox(
@@ -183,12 +185,12 @@ impl Client {
         &self,
         partition: PartitionId,
         messages: impl IntoIterator<Item = Message<'a>>,
-    ) -> Result<UnsentBatch, AppendError> {
+    ) -> Result<AdmittedBatch, AppendError> {
         let built = AdmittedBatch::build_in(
             messages,
             &self.shards.owner_handle(partition).checksum_scratch,
         );
-        built.map(UnsentBatch::Verified).map_err(AppendError::Build)
+        built.map_err(AppendError::Build)
     }
 
     /// As [`Client::append`], but fails unless the batch would be stored exactly at `position`.

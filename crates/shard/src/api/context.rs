@@ -133,7 +133,10 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardContext<P, L> {
         ack: Ack,
     ) -> AppendCall {
         let append = |batch| self.client.append_via(self, partition, batch, ack).call;
-        self.client.build_batch(partition, messages).map_or_else(Call::refused, append)
+        self.client
+            .build_batch(partition, messages)
+            .map(UnsentBatch::Verified)
+            .map_or_else(Call::refused, append)
     }
 
     /// As [`Client::append_if`].

@@ -76,6 +76,13 @@ impl Client {
         })
     }
 
+    /// Returns the log's bounds once the partition's earlier appends have completed.
+    pub fn bounds_after_appends(&self, id: PartitionId) -> Call<LogBounds, ControlError> {
+        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
+            PartitionOp::BoundsAfterAppends { reply }
+        })
+    }
+
     /// Truncates or resets the log: see [`corelog_storage::Partition::cut`]. Later requests to the
     /// partition wait until it is done.
     pub fn cut(&self, id: PartitionId, change: Cut) -> Call<LogBounds, ControlError> {

@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use corelog_format::Message;
-use corelog_storage::Ack;
+use corelog_storage::{Ack, Run};
 
 use crate::api::client::{AppendCall, Client, Submission, UnsentBatch, ensure_may_block};
 use crate::error::AppendError;
@@ -20,7 +20,8 @@ pub struct PreparedAppend {
 }
 
 impl Client {
-    /// Encodes `messages` like [`Client::append_messages`], without appending them.
+    /// Encodes `messages` like [`Client::append_messages`], without appending them. The append
+    /// belongs to `run`.
     ///
     /// # Errors
     /// `Build` if the messages do not form one batch.
@@ -29,8 +30,10 @@ impl Client {
         partition: PartitionId,
         messages: impl IntoIterator<Item = Message<'a>>,
         ack: Ack,
+        run: Run,
     ) -> Result<PreparedAppend, AppendError> {
-        Ok(PreparedAppend { partition, batch: self.build_batch(partition, messages)?, ack })
+        let batch = UnsentBatch::Verified(self.build_batch(partition, messages)?.in_run(run));
+        Ok(PreparedAppend { partition, batch, ack })
     }
 }
 

@@ -86,7 +86,7 @@ impl Producer {
         ack: Ack,
     ) -> impl Future<Output = Result<AppendCall, AppendError>> + Send {
         // Encode outside the future, so that the future is `Send` even if the iterator is not.
-        let batch = self.client.build_batch(self.partition, messages);
+        let batch = self.client.build_batch(self.partition, messages).map(UnsentBatch::Verified);
         async move { self.enqueue_when_capacity_allows(batch?, ack).await }
     }
 

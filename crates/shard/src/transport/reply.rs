@@ -45,6 +45,9 @@ pub(crate) struct ReplyTable<V, E> {
 /// A callback that receives the slot number of a cancelled call.
 pub(crate) type CancelCallback = Box<dyn Fn(u32) + Send + Sync>;
 
+/// Receives the error of a [detached](Call::detach) call.
+type ErrorCallback<E> = Box<dyn FnOnce(E) + Send + Sync>;
+
 /// The two ends of a slot: the caller's and the shard's.
 pub(crate) struct CallAndReply<V, E: From<Unavailable>> {
     pub(crate) call: Call<V, E>,
@@ -78,6 +81,7 @@ enum SlotState<V, E> {
     },
     DroppedByCaller {
         permit: Permit,
+        on_error: Option<ErrorCallback<E>>,
     },
     Completed(Result<V, E>),
 }
@@ -193,7 +197,7 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
             *state = SlotState::Waiting { waiter: None, permit, notify_on_cancel: false };
             self.slab.get(slot).is_completed.store(false, Ordering::Relaxed);
         }
-        let caller_slot = ReplyReceiver { table: Arc::clone(self), slot };
+        let caller_slot = ReplyReceiver { table: Arc::clone(self), slot, on_error: None };
         let reply = ReplySender { table: Arc::clone(self), slot, sent: false };
         let call =
             Call { state: CallState::Waiting(caller_slot), batch_to_free_on_caller_thread: None };
@@ -222,9 +226,10 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
                     drop(permit);
                     wake(waiter);
                 }
-                SlotState::DroppedByCaller { permit } => {
+                SlotState::DroppedByCaller { permit, on_error } => {
                     drop(state);
                     drop(permit);
+                    on_error.into_iter().for_each(|report| report(Unavailable::Closed.into()));
                 }
                 other => *state = other,
             }
@@ -255,8 +260,11 @@ impl<V, E> ReplyTable<V, E> {
                 drop(permit);
                 wake(waiter);
             }
-            SlotState::DroppedByCaller { permit } => {
+            SlotState::DroppedByCaller { permit, on_error } => {
                 drop(state);
+                if let (Some(report), Err(error)) = (on_error, result) {
+                    report(error);
+                }
                 drop(permit);
                 self.free_slot(slot);
             }
@@ -335,6 +343,16 @@ impl<V, E> Call<V, E> {
         Call { state: CallState::Refused(error), batch_to_free_on_caller_thread: None }
     }
 
+    /// Drops the call, and passes its error to `on_error` if it has failed or fails later. That may
+    /// happen on a shard's thread, so `on_error` must not block.
+    pub fn detach(self, on_error: impl FnOnce(E) + Send + Sync + 'static) {
+        match self.state {
+            CallState::Refused(error) => on_error(error),
+            CallState::Waiting(mut receiver) => receiver.on_error = Some(Box::new(on_error)),
+            CallState::Done => {}
+        }
+    }
+
     /// Returns the error if the request was rejected without being queued. Awaiting the call then
     /// returns the same error immediately.
     pub fn refusal(&self) -> Option<&E> {
@@ -355,7 +373,7 @@ impl<V, E: From<Unavailable>> Call<V, E> {
         if self.refusal().is_none() && ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());
         }
-        if let CallState::Waiting(ReplyReceiver { table: replies, slot }) = &self.state
+        if let CallState::Waiting(ReplyReceiver { table: replies, slot, .. }) = &self.state
             && let Some(polling) = replies.busy_poll.get()
         {
             let flag = &replies.slab.get(*slot).is_completed;
@@ -409,6 +427,8 @@ impl<V, E: fmt::Debug> fmt::Debug for Call<V, E> {
 struct ReplyReceiver<V, E> {
     table: Arc<ReplyTable<V, E>>,
     slot: u32,
+    /// Set only just before the receiver is dropped.
+    on_error: Option<ErrorCallback<E>>,
 }
 
 impl<V, E> ReplyReceiver<V, E> {
@@ -438,10 +458,11 @@ impl<V, E> ReplyReceiver<V, E> {
 
 impl<V, E> Drop for ReplyReceiver<V, E> {
     fn drop(&mut self) {
+        let on_error = self.on_error.take();
         let mut state = self.table.lock(self.slot);
         match mem::take(&mut *state) {
             SlotState::Waiting { waiter, permit, notify_on_cancel } => {
-                *state = SlotState::DroppedByCaller { permit };
+                *state = SlotState::DroppedByCaller { permit, on_error };
                 drop(state);
                 drop(waiter);
                 if let (true, Some(on_cancel)) = (notify_on_cancel, &self.table.on_cancel) {
@@ -451,7 +472,9 @@ impl<V, E> Drop for ReplyReceiver<V, E> {
             SlotState::Completed(unread) => {
                 drop(state);
                 self.table.free_slot(self.slot);
-                drop(unread);
+                if let (Some(report), Err(error)) = (on_error, unread) {
+                    report(error);
+                }
             }
             // `poll` has already taken the response.
             SlotState::Free => {

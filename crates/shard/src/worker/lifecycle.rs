@@ -248,6 +248,10 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             report.journal = boxed(journal.close()).await.err();
             report.has_undrained_batches = journal.has_undrained_batches();
         }
+        let unreported = self.unreported_faults.take().into_iter();
+        report.failed.extend(
+            unreported.map(|(id, fault)| (id, corelog_storage::CloseError::Poisoned(fault))),
+        );
         sort::by_key(&mut report.failed, |(id, _)| *id);
         report.out_of_service = self.partitions.borrow().failures();
         if let Some(reply) = self.take_shutdown_reply() {
@@ -273,6 +277,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         self.for_each_concurrently(open.into_iter(), move |id| {
             let (state, results) = (Rc::clone(&state), Rc::clone(&results));
             async move {
+                state.held_requests.released(id).await;
                 let begun = state.partitions.borrow_mut().begin_closing(id);
                 let Ok(Some(partition)) = begun else { return };
                 match state.close_partition(id, partition).await {

@@ -4,6 +4,7 @@
 //! kind of request or background work. This layer uses `transport` and does not know `api`.
 
 mod busy_poll;
+mod call_order;
 mod deferred_open;
 mod deletion_epoch;
 mod file_checks;

@@ -22,6 +22,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     pub(crate) fn serve_reopen_request(
         self: &Rc<Self>,
         id: PartitionId,
+        is_automatic: bool,
         reply: ReplySender<OpenReport, ControlError>,
     ) {
         let begun = self.partitions.borrow_mut().begin_quiescing(id);
@@ -35,13 +36,16 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             Err(error) => return reply.send(Err(error)),
         };
         let state = Rc::clone(self);
-        self.spawn(async move { reply.send(boxed(state.reopen_partition(id, old)).await) });
+        self.spawn(async move {
+            reply.send(boxed(state.reopen_partition(id, old, is_automatic)).await)
+        });
     }
 
     async fn reopen_partition(
         self: &Rc<Self>,
         id: PartitionId,
         old: OpenPartition<P>,
+        is_automatic: bool,
     ) -> Result<OpenReport, ControlError> {
         // Refuse if the files were removed or replaced. Recovery would treat whatever is now at the
         // path as the log, and could assign the same offsets again.
@@ -56,6 +60,9 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         // partition's I/O has ended.
         if let Err(message) = catch_panic_async(old.close()).await {
             return Err(Unavailable::PartitionFailed(self.fail_partition(id, message)).into());
+        }
+        if let Some(fault) = old.fault_that_loses_appends().filter(|_| is_automatic) {
+            self.unreported_faults.borrow_mut().insert(id, fault);
         }
         self.partitions.borrow_mut().begin_recovery(id)?;
         let opened = match catch_panic_async(old.reopen()).await {

@@ -5,7 +5,7 @@
 //! runs as a task. Panics are caught, and take only the affected partition out of service.
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
@@ -17,7 +17,7 @@ use corelog_io::store::ObjectStore;
 use corelog_io::task::then;
 use corelog_io::{Clock, Disk, Platform, Spawn};
 use corelog_storage::{
-    Journal, LogConfig, OpenReport, Ownership, Place, Shared, SharedLimits, TierConfig,
+    Fault, Journal, LogConfig, OpenReport, Ownership, Place, Shared, SharedLimits, TierConfig,
 };
 
 use crate::error::{
@@ -34,10 +34,11 @@ use crate::transport::remote_wake::wake_ignoring_panic;
 use crate::transport::reply::ReplySender;
 use crate::transport::request::{AppendReply, OpenRequest, PartitionOp, Request};
 use crate::transport::router::{MailboxRoute, RequestRoute, Seat, ShardHandle, Undelivered};
+use crate::worker::call_order::{HeldRequests, depends_on_appends};
 use crate::worker::deferred_open::UnopenedPartitions;
 use crate::worker::deletion_epoch::DeletedPartitionIds;
 use crate::worker::long_polls::LongPolls;
-use crate::worker::partitions::{Partitions, RouteResult};
+use crate::worker::partitions::{OpenPartition, Partitions, RouteResult};
 use crate::worker::polls::InlinePollLimiter;
 use crate::worker::retention::RetentionRules;
 use crate::worker::tasks::TaskCounter;
@@ -59,6 +60,9 @@ pub(crate) struct ShardState<P: Platform, L> {
     pub(crate) partitions: RefCell<Partitions<P>>,
     deleted_partition_ids: RefCell<DeletedPartitionIds>,
     pub(crate) unopened_partitions: UnopenedPartitions,
+    pub(crate) held_requests: HeldRequests,
+    /// The faults that have cost acknowledged appends, and that no flush has reported.
+    pub(crate) unreported_faults: RefCell<BTreeMap<PartitionId, Arc<Fault>>>,
     pub(crate) journal: OnceCell<Journal<P>>,
     pub(crate) tasks: TaskCounter,
     /// The main loop's waker, while the loop waits for its mailbox.
@@ -120,6 +124,8 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> Shard<P, L> {
             partitions: RefCell::new(Partitions::new()),
             deleted_partition_ids: RefCell::default(),
             unopened_partitions: UnopenedPartitions::default(),
+            held_requests: HeldRequests::default(),
+            unreported_faults: RefCell::default(),
             journal: OnceCell::new(),
             tasks: TaskCounter::default(),
             main_loop_waker: RefCell::default(),
@@ -331,11 +337,21 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             }
             Request::PartitionOp(partition, _, op) => self.dispatch_partition_op(partition, op),
             Request::MarkPartitionDeleted(id, epoch) => {
+                self.unreported_faults.borrow_mut().remove(&id);
                 self.deleted_partition_ids.borrow_mut().insert(id, epoch)
             }
             Request::OpenPartition(opening) => self.serve_open_request(*opening),
+            Request::Close { partition, reply } if self.held_requests.is_holding(partition) => {
+                let state = Rc::clone(self);
+                self.spawn(async move {
+                    state.held_requests.released(partition).await;
+                    state.serve_close_request(partition, reply);
+                });
+            }
             Request::Close { partition, reply } => self.serve_close_request(partition, reply),
-            Request::Reopen { partition, reply } => self.serve_reopen_request(partition, reply),
+            Request::Reopen { partition, is_automatic, reply } => {
+                self.serve_reopen_request(partition, is_automatic, reply)
+            }
             Request::Stats { detail, reply } => self.serve_stats(detail, reply),
             Request::StorageUsage { scope, reply } => self.serve_usage(scope, reply),
             Request::CachedStorageUsage { reply } => self.serve_cached_usage(reply),
@@ -362,21 +378,61 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     /// refused.
     pub(crate) fn dispatch_partition_op(self: &Rc<Self>, id: PartitionId, op: PartitionOp) {
         let Some(op) = self.unopened_partitions.queue_if_deferred(id, op) else { return };
+        let Some(op) = self.held_requests.queue_if_holding(id, op) else { return };
+        let Some((partition, op)) = self.route_partition_op(id, op) else { return };
+        match depends_on_appends(&op, &partition) {
+            true => self.run_after_appends(id, partition, op),
+            false => self.run_partition_op(id, partition, op),
+        }
+    }
+
+    /// Returns `op` with its partition, unless it was queued or refused.
+    #[inline]
+    pub(crate) fn route_partition_op(
+        &self,
+        id: PartitionId,
+        op: PartitionOp,
+    ) -> Option<(OpenPartition<P>, PartitionOp)> {
         let routed = self.partitions.borrow_mut().route(id, op);
-        let (partition, op) = match routed {
-            RouteResult::Ready(partition, op) => (partition, op),
-            RouteResult::Refused(op, why) => {
-                op.refuse(why);
-                return;
-            }
-            RouteResult::Queued => return,
-        };
+        match routed {
+            RouteResult::Ready(partition, op) => match self.pass_snapshot_barrier(id, &partition) {
+                Ok(()) => return Some((partition, op)),
+                Err(failure) => drop(op.refuse(Unavailable::PartitionFailed(failure))),
+            },
+            RouteResult::Refused(op, why) => drop(op.refuse(why)),
+            RouteResult::Queued => {}
+        }
+        None
+    }
+
+    /// Lets `partition` record its state for a backup that has begun, before a request changes it.
+    #[inline]
+    fn pass_snapshot_barrier(
+        &self,
+        id: PartitionId,
+        partition: &OpenPartition<P>,
+    ) -> Result<(), PartitionFailure> {
+        let barrier = &self.endpoint.shards.snapshot_barrier;
+        // A deferred partition gets its settings before its journal has been replayed.
+        match barrier.instant().filter(|_| !self.unopened_partitions.contains(id)) {
+            Some(instant) => catch_panic(|| partition.pass_barrier(barrier, instant))
+                .map_err(|message| self.fail_partition(id, message)),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn run_partition_op(
+        self: &Rc<Self>,
+        id: PartitionId,
+        partition: OpenPartition<P>,
+        op: PartitionOp,
+    ) {
         let done = match op {
             // A panic drops the reply, which fails the call with `Closed`. The batch may or may not
             // be stored.
             PartitionOp::Append { batch, ack, sampled_start, reply } => catch_panic(|| {
-                let reply =
-                    AppendReply { reply, ack, timer: self.reporter.request_timer(sampled_start) };
+                let timer = self.reporter.request_timer(sampled_start);
+                let reply = AppendReply { reply, ack, timer, run: batch.run().cloned() };
                 partition.append(batch, ack, reply);
             }),
             // Start the flush inline, so that it is ordered directly after the earlier appends.
@@ -453,6 +509,9 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 partition.set_visible(end);
                 reply.send(Ok(partition.bounds()));
             }),
+            PartitionOp::BoundsAfterAppends { reply } => {
+                catch_panic(|| reply.send(Ok(partition.bounds())))
+            }
             PartitionOp::ApplyLogChange { change, reply } => {
                 self.serve_log_change_request(id, partition, change, reply);
                 Ok(())
@@ -481,10 +540,11 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 partition.set_repair_source(source);
                 reply.send(Ok(partition.bounds()));
             }),
-            PartitionOp::SetTopicSettings(follow) => {
-                catch_panic(|| partition.keep_groups(&follow.groups, follow.next_group))
-                    .map(|()| self.set_retention(id, follow.retention))
-            }
+            PartitionOp::SetTopicSettings(follow) => catch_panic(|| {
+                partition.keep_groups(&follow.groups, follow.next_group);
+                partition.set_group_settings(&follow.group_settings);
+            })
+            .map(|()| self.set_retention(id, follow.retention)),
             PartitionOp::SetPolicy(policy) => catch_panic(|| partition.set_policy(policy)),
             PartitionOp::Watermarks { reply } => {
                 catch_panic(|| partition.visible_watermarks()).map(|marks| reply.send(Ok(marks)))
@@ -504,7 +564,10 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         let state = Rc::clone(self);
         self.spawn(async move {
             reply.send(match catch_panic_async(flushed).await {
-                Ok(result) => result.map_err(AppendError::from),
+                Ok(result) => match state.unreported_faults.borrow_mut().remove(&id) {
+                    Some(fault) => Err(corelog_storage::AppendError::Poisoned(fault).into()),
+                    None => result.map_err(AppendError::from),
+                },
                 Err(message) => {
                     Err(AppendError::PartitionFailed(state.fail_partition(id, message)))
                 }

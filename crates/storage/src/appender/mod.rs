@@ -419,6 +419,12 @@ impl<D: Disk, A> Appender<D, A> {
         if self.batch_being_copied.as_ref().is_some_and(|current| current.waiter.is_some()) {
             return self.copy_batch_into_tail_buffer(context);
         }
+        if let Some(PendingRequest::Append { batch, .. }) = self.pending_requests.front()
+            && let Some(error) = batch.earlier_failure()
+        {
+            self.refuse_first_pending_request(error);
+            return StepResult::Progressed;
+        }
         self.defer_offset_conflict_until_flushed();
         // The journal accepts batches even while a drain or a roll is in progress.
         let is_direct = match self.route_first_pending_request(context) {

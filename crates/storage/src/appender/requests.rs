@@ -78,7 +78,9 @@ impl<A> PendingRequest<A> {
     /// Converts a request that was not started into an error response. A close needs no response.
     pub(crate) fn into_error_response(self, error: AppendError) -> Option<ReadyResponse<A>> {
         match self {
-            PendingRequest::Append { responder, .. } => {
+            PendingRequest::Append { batch, responder, .. } => {
+                // The response is sent later, when the next batch may already be stamped.
+                batch.run().inspect(|run| run.fail(&error));
                 Some(ReadyResponse::Append(responder, Err(error)))
             }
             PendingRequest::Flush { waiter, .. } => Some(waiter.into_error_response(error)),

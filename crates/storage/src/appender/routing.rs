@@ -116,6 +116,7 @@ impl<D: Disk, A> Appender<D, A> {
         journaling.traffic.record_batch(batch.len(), level, journaling.waiters.len(), now_us);
         let is_eligible = journaling.mode == JournalMode::FastPath
             && batch.stamped_header().is_none()
+            && batch.earlier_failure().is_none()
             && batch.matches_required_offset(journaling.journaled_end_offset)
             && earliest_us.max(now_us) <= max_timestamp_us
             && journaling.journaled_end_offset.checked_add(batch.message_count().into()).is_some();

@@ -79,6 +79,20 @@ impl HiddenBatches {
 }
 
 impl<D: Disk, A> Appender<D, A> {
+    /// The level of the flush that lets the appends in flight advance, or `None` if all are visible
+    /// or have failed.
+    pub(crate) fn level_awaited_by_appends(&self) -> Option<Ack> {
+        let (hidden, marks) = (&self.hidden_batches, self.watermarks);
+        let is_copying = self.batch_being_copied.as_ref().is_some_and(|it| it.waiter.is_some());
+        let awaited = [
+            (Ack::Appended, self.pending_bytes > 0 || is_copying),
+            (Ack::Durable, hidden.until_durable.first_from(marks.durable()).is_some()),
+            (Ack::Written, hidden.until_written.first_from(marks.written()).is_some()),
+        ];
+        let level = awaited.into_iter().find_map(|(level, is_awaited)| is_awaited.then_some(level));
+        level.filter(|_| self.fault.is_none())
+    }
+
     /// The offset at which polls end.
     pub(crate) fn readable_end_offset(&self) -> u64 {
         // A hidden batch has a waiter, so the journal keeps `self.watermarks` current for it.

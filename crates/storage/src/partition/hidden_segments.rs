@@ -1,6 +1,9 @@
 //! Deletes the segments that are wholly below the visible start. If the log has no visible message,
 //! that includes the active segment, which is rolled first.
 //!
+//! If the disk is too full for the roll's new file, the active file is emptied first. The manifest
+//! then already names the next segment, and after a crash recovery removes the old file and creates it.
+//!
 //! A retention pass ignores these segments, and an idle log does not roll. So whatever prevents the
 //! deletion, such as a backup, an I/O error or a refused permit, it is retried for as long as such a
 //! segment exists. The attempts begin whenever one can appear: at startup, when the visible start
@@ -10,12 +13,14 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_format::Mark;
 use corelog_io::task::boxed;
-use corelog_io::{Clock, Platform, Spawn};
+use corelog_io::{Clock, File, IoError, Platform, Spawn};
 
-use super::Partition;
 use super::trim::start_offset_after_trim;
+use super::{Inner, Partition};
 use crate::batch::Answer;
+use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
 use crate::error::TrimError;
 use crate::tier::deletion_permit::DeletionReason;
 
@@ -142,7 +147,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         // No caller is requesting the deletion below a stored start, so it follows the rules of
         // retention.
         let reason = match self.has_unstored_start() {
-            true => self.requested_trim_reason(),
+            true => self.inner.requested_trim_reason(),
             false => DeletionReason::Retention { keeps_unconsumed: false },
         };
         if self.inner.files.deletion_permit(reason).is_err() {
@@ -170,5 +175,29 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             inner.hidden_segment_deletion.is_retry_scheduled.set(false);
             Partition { inner }.spawn_deletion_attempt(Scope::SealedAndActive);
         });
+    }
+}
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    /// Frees the space of the active segment, which was sealed at `end`, if a stored trim has deleted
+    /// all of its messages. After `true` or an error, nothing more may be stored in that segment.
+    pub(super) async fn empty_active_file_if_hidden(&self, end: Mark) -> Result<bool, IoError> {
+        let Some(mut lock) = self.files.checkpoints.lock_manifest().await else { return Ok(false) };
+        let (bounds, file) = (lock.manifest.bounds(), self.active_file());
+        let is_due = bounds.visible_start_offset >= end.next_offset
+            && !self.shared.has_replicas()
+            && self.files.deletion_permit(self.requested_trim_reason()).is_ok()
+            && !self.files.is_pinned_by_snapshot();
+        let Some(file) = file.filter(|_| is_due) else { return Ok(false) };
+        if file.is_linked().await.unwrap_or(true) {
+            return Ok(false);
+        }
+        let durable_mark = empty_segment_mark(end.next_offset, end.last_timestamp);
+        let bounds = ManifestBounds { durable_mark, ..bounds }.with_start_offset(end.next_offset);
+        if self.files.commit_bounds(&mut lock.manifest, bounds).await.is_err() {
+            return Ok(false);
+        }
+        file.set_len(0).await?;
+        file.sync().await.map(|()| true)
     }
 }

@@ -147,6 +147,8 @@ struct Inner<P: Platform, A: Answer> {
     /// Whether appends are refused for lack of disk space. The observer is notified only when this
     /// changes.
     is_storage_full: Cell<bool>,
+    /// Whether an append has requested its acknowledgement before its write.
+    has_early_acks: Cell<bool>,
     /// Whether the partition was closed for a truncation or a reset, and a new [`Partition`]
     /// replaces it.
     is_replaced_by_new_instance: Cell<bool>,
@@ -424,6 +426,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 close_promise: RefCell::default(),
                 next_tail_chunk_to_cache: Cell::new(0),
                 is_storage_full: Cell::new(false),
+                has_early_acks: Cell::new(false),
                 is_replaced_by_new_instance: Cell::new(false),
                 is_durable_end_unknown: Cell::new(opened.unsynced_from.is_some()),
                 running_trims: TaskTracker::default(),
@@ -459,6 +462,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// batch reaches `ack`, if possible before this returns. If the call has started a write, the
     /// response is deferred to the next event-loop iteration, so that the write is submitted first.
     pub fn append(&self, batch: AdmittedBatch, ack: Ack, responder: A) {
+        self.inner.has_early_acks.update(|it| it || ack == Ack::Appended);
         if !batch.matches_required_incarnation(|| self.inner.view.location.incarnation) {
             let request = PendingRequest::Append { batch, ack, responder };
             return self.inner.submit_or_refuse(request, Some(AppendError::Replaced));

@@ -90,6 +90,20 @@ async fn seal_and_start_next<P: Platform, A: Answer>(
         }
         created => created,
     };
+    let created = match created {
+        Err(CreateSegmentError::Retryable(error)) if error.is_full() => {
+            match boxed(inner.empty_active_file_if_hidden(end)).await {
+                // The manifest names the next segment now, so the log cannot stay in this one.
+                Ok(true) => next().await.map_err(|error| match error {
+                    CreateSegmentError::Retryable(error) => CreateSegmentError::Fatal(error),
+                    fatal => fatal,
+                }),
+                Ok(false) => Err(CreateSegmentError::Retryable(error)),
+                Err(error) => Err(CreateSegmentError::Fatal(error)),
+            }
+        }
+        created => created,
+    };
     match created {
         // The partition was poisoned meanwhile.
         Ok(file) if inner.appender.borrow().fault().is_some() => drop(file.close().await),

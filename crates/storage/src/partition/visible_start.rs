@@ -13,6 +13,7 @@
 
 use std::rc::Rc;
 
+use corelog_io::task::boxed;
 use corelog_io::{IoError, Platform};
 
 use super::files::LogFiles;
@@ -23,6 +24,7 @@ use crate::canary::{self, Canary};
 use crate::condition::Operation;
 use crate::dir::manifest::ManifestBounds;
 use crate::error::{AppendError, TrimError};
+use crate::resources::MetadataWork;
 use crate::signal::Promise;
 use crate::tier::deletion_permit::DeletionReason;
 use crate::watermarks::Watermarks;
@@ -51,7 +53,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 None => Ok(()),
             };
             promise.resolve(match flushed {
-                Ok(()) => partition.store_start_and_free_space(offset).await,
+                Ok(()) => {
+                    let trimmed = boxed(partition.store_start_and_free_space(offset));
+                    partition.inner.shared.run_metadata_work(MetadataWork::ExactTrim, trimmed).await
+                }
                 Err(AppendError::Poisoned(fault)) => Err(TrimError::Poisoned(fault)),
                 Err(error) => Err(error
                     .io_error()
@@ -75,7 +80,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 
     async fn store_visible_start(&self, offset: u64) -> Result<(), TrimError> {
-        let (inner, reason) = (&self.inner, self.requested_trim_reason());
+        let (inner, reason) = (&self.inner, self.inner.requested_trim_reason());
         if let DeletionReason::TrimRequested { .. } = reason {
             inner.view.status.wait_until_allowed_or_refused(Operation::Trim).await;
         }

@@ -40,8 +40,8 @@ pub(crate) enum StopPosition {
 pub(crate) enum DurabilityProof {
     #[default]
     None,
-    /// The log ends in valid batches, and the bytes are known to be synced: either they bypassed
-    /// the journal and later batches were journaled, or their segment was closed.
+    /// Valid batches follow, and the bytes count as synced: either they bypassed the journal and
+    /// later batches were journaled, or no crash explains their damage and nothing can refill them.
     Synced,
     /// The journal holds these bytes and all later ones.
     Journaled,

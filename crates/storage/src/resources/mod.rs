@@ -37,6 +37,7 @@ use crate::tier::{Ownership, Tier};
 use cache::BufferCache;
 use lru::SegmentLru;
 use metadata_permits::MetadataPermits;
+pub(crate) use metadata_permits::MetadataWork;
 
 /// The number of attempts to allocate a buffer, and the delay between them: one second in total.
 const ALLOC_ATTEMPTS: u32 = 1000;
@@ -83,7 +84,7 @@ struct SharedInner<P: Platform> {
     repairs: repair_limits::RepairLimits,
     devices: Devices,
     schedulers_by_device: RefCell<BTreeMap<u64, Rc<Scheduler<P>>>>,
-    metadata_permits_by_device: RefCell<BTreeMap<u64, Rc<MetadataPermits>>>,
+    metadata_permits_by_device: RefCell<BTreeMap<(u64, MetadataWork), Rc<MetadataPermits>>>,
     /// One block reserved for writes that must make progress, because readers or slow appends may
     /// hold all other buffers.
     reserved_write_block: RefCell<Option<<P::Disk as Disk>::Buf>>,

@@ -189,7 +189,7 @@ impl TestNode {
         // Disable periodic syncs, so that an image's contents do not depend on how long the test
         // has run.
         let builder = builder.sync_interval(None);
-        let engine = builder.state_machine(true).strict_directories(true).open().unwrap();
+        let engine = builder.state_machine(true).open().unwrap();
         let (options, cluster) = (options(dir.path()), dir.path().join(DIRECTORY));
         let record =
             InMemoryEmbedderState(fs::read(dir.path().join("record")).unwrap_or_default().into());

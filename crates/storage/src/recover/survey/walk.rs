@@ -163,7 +163,7 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
             || survey.has_truncate_or_copy_intent_file;
         if alteration == Some(NonCrashDamage::CorruptBatch)
             && !may_truncate
-            && walked.was_segment_closed(survey)
+            && walked.has_batches_after_stop()
         {
             walked.proof = DurabilityProof::Synced;
             return Ok((walked, file));
@@ -284,25 +284,16 @@ impl TailWalkResult {
         tail
     }
 
-    /// Whether the log ends in valid batches and the damaged segment was closed or sealed, which
-    /// means that the mark is outdated. A segment counts as closed if it has a successor, or has
-    /// neither padding nor preallocated space.
-    fn was_segment_closed(&self, survey: &DirSurvey) -> bool {
-        let (tail, stop) = (self.trailing_valid_batches(), self.intact_end);
-        let Some(first) = tail.first() else { return false };
-        let follows = (first.segment, first.positions.start) > (stop.segment, stop.position)
-            && first.first_offset > stop.next_offset;
-        // An interrupted recovery may have padded the file, which hides that it was closed. It
-        // records the damage first, so a damage marker counts as evidence too.
-        let is_closed = first.segment > stop.segment
-            || first.positions.end == self.file_len
-            || survey.dir_metadata.damage_marker_offsets.contains(&stop.segment);
-        // Polls may not find valid batches between two damaged ranges, so such batches must be
-        // quarantined instead.
-        let hides = |file: LaterSegmentFile| {
-            file.segment < first.segment && file.search_result.end_bound.is_some()
-        };
-        follows && is_closed && !self.files_from_stop_position().any(hides)
+    /// Whether valid batches with higher offsets are stored after the bytes at which the walk stopped.
+    fn has_batches_after_stop(&self) -> bool {
+        let stop = self.intact_end;
+        self.files_from_stop_position().any(|file| {
+            let run = file.search_result.last_valid_run_start_position_and_offset;
+            run.is_some_and(|(position, offset)| {
+                (file.segment, position) > (stop.segment, stop.position)
+                    && offset > stop.next_offset
+            })
+        })
     }
 
     /// Returns the rule of the recovery table that applies.

@@ -173,22 +173,35 @@ fn a_torn_tail_does_not_mix_with_the_batches_that_replace_it() {
 }
 
 #[test]
-fn an_outdated_durable_mark_loses_no_intact_batch_of_a_closed_segment() {
+fn an_altered_batch_above_the_mark_costs_no_intact_batch_after_it() {
+    #[derive(Clone, Copy, PartialEq)]
+    enum Ending {
+        Closed,
+        Rolled,
+        Padded,
+        TornBatch,
+    }
     // The flipped bit is in the first batch's base offset, its length or its payload.
-    for (enforce_fsync, byte, has_rolled) in
-        [(true, 8, false), (false, 32, false), (false, 400, false), (false, 400, true)]
-    {
+    for (enforce_fsync, byte, ending) in [
+        (true, 8, Ending::Closed),
+        (false, 32, Ending::Closed),
+        (false, 400, Ending::Closed),
+        (false, 400, Ending::Rolled),
+        (false, 400, Ending::Padded),
+        (true, 400, Ending::TornBatch),
+    ] {
         let killed = KilledPartition::new(enforce_fsync, 600, &[b"kept"]);
         for steps in 1.. {
             let sim = killed.sim_with_modified_segment(|log| {
                 log[byte] ^= 4;
-                log.truncate(if has_rolled {
-                    killed.last_batch_start
-                } else {
-                    killed.last_batch_end
-                });
+                match ending {
+                    Ending::Closed => log.truncate(killed.last_batch_end),
+                    Ending::Rolled => log.truncate(killed.last_batch_start),
+                    Ending::Padded => {}
+                    Ending::TornBatch => log[2048..2560].fill(7),
+                }
             });
-            if has_rolled {
+            if ending == Ending::Rolled {
                 sim.disk()
                     .put(log_file(1), &killed.segment_contents[killed.last_batch_start..])
                     .unwrap();

@@ -169,7 +169,7 @@ fn a_gap_that_the_operator_accepted_is_recorded_in_the_bucket_and_not_counted_as
         simulate_lossy_repair(&world, 0, 2);
         world.sim.disk().put(default_location().dir.join(gap_file_name(&(4..6))), &[]).unwrap();
         let node = world.start_node().await;
-        assert_eq!(offset_ranges_reported_corrupt(&node).await, [(4, 6)]);
+        assert_eq!(offset_ranges_reported_corrupt(&node).await, []);
         world.sleep_secs(20).await;
         assert_eq!(recorded_gaps(&*world.store.shared(), 3).await.unwrap().pop(), Some(4..6));
         assert_eq!((node.log.stats().repair_errors, node.shared.damaged_segments()), (0, 0));

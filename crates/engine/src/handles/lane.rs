@@ -1,0 +1,141 @@
+//! What the appends of one handle to one partition share, so that none is stored after a failed one
+//! and no failure is lost.
+//!
+//! | the failed append | later appends fail | until |
+//! | --- | --- | --- |
+//! | reached its shard | from any thread, with the same error | a result of that run is seen or dropped |
+//! | was refused by the handle | from the same thread | its result is seen or dropped |
+//!
+//! A dropped failure is recorded for the next flush, unless its thread has seen an earlier failure of
+//! the same run, which implies it.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::ThreadId;
+
+use corelog_storage::{Run, Sequence};
+
+use crate::api::dropped_failures::{AppendTarget, DroppedFailures};
+use crate::error::TopicError;
+use crate::{Error, Result};
+
+pub(super) struct Lane {
+    pub(super) target: AppendTarget,
+    pub(super) sequence: Sequence,
+    dropped_failures: Arc<DroppedFailures>,
+    /// Whether `state.refusals` has an entry.
+    has_refusals: AtomicBool,
+    /// The number of the partition's dropped failures that this lane's flushes have reported.
+    reported_count: AtomicU64,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The refused appends whose results are still held and unseen, at most one per thread.
+    refusals: Vec<(Origin, String)>,
+    last_seen_failure: Option<Origin>,
+}
+
+/// Identifies an append within its lane.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Origin {
+    pub(super) thread: ThreadId,
+    /// Counts the appends of the thread.
+    pub(super) number: u64,
+    pub(super) run: u64,
+}
+
+impl Lane {
+    pub(super) fn new(target: AppendTarget, dropped_failures: Arc<DroppedFailures>) -> Lane {
+        Lane {
+            reported_count: dropped_failures.reported_count(&target).into(),
+            target,
+            sequence: Sequence::default(),
+            dropped_failures,
+            has_refusals: AtomicBool::new(false),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Fails if `thread` holds the unseen result of a refused append.
+    #[inline]
+    pub(super) fn check_no_refusal(&self, thread: ThreadId) -> Result<()> {
+        if !self.has_refusals.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let state = self.state();
+        let refusal = state.refusals.iter().find(|(origin, _)| origin.thread == thread);
+        refusal.map_or(Ok(()), |(_, cause)| Err(earlier_failure(cause)))
+    }
+
+    pub(super) fn begin_refusal(&self, origin: Origin, error: &Error) {
+        let refusals = &mut self.state().refusals;
+        if refusals.iter().all(|(earlier, _)| earlier.thread != origin.thread) {
+            refusals.push((origin, error.to_string()));
+            self.has_refusals.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Lets the thread of a refused append continue. Returns the cause, unless it had been ended.
+    pub(super) fn end_refusal(&self, origin: Origin) -> Option<String> {
+        let refusals = &mut self.state().refusals;
+        let is_cause =
+            |(it, _): &(Origin, _)| it.thread == origin.thread && it.number <= origin.number;
+        let (_, cause) = refusals.swap_remove(refusals.iter().position(is_cause)?);
+        self.has_refusals.store(!refusals.is_empty(), Ordering::Relaxed);
+        Some(cause)
+    }
+
+    /// Handles the dropped result of a refused append.
+    pub(super) fn drop_refusal(&self, origin: Origin) {
+        if let Some(cause) = self.end_refusal(origin) {
+            self.dropped_failures.record(&self.target, &cause);
+        }
+    }
+
+    /// Handles a failure on the shard that the program has seen.
+    pub(super) fn see_failure(&self, origin: Origin) {
+        let seen = &mut self.state().last_seen_failure;
+        if seen.is_none_or(|seen| !seen.implies(origin)) {
+            *seen = Some(origin);
+        }
+        self.sequence.restart_after(origin.run);
+    }
+
+    /// Handles a failure on the shard whose result was dropped.
+    pub(super) fn drop_failure(&self, origin: Origin, error: &dyn std::fmt::Display) {
+        if self.state().last_seen_failure.is_none_or(|seen| !seen.implies(origin)) {
+            self.dropped_failures.record(&self.target, error);
+        }
+        self.sequence.restart_after(origin.run);
+    }
+
+    /// Fails if an append before a completed flush has failed, and the program has not seen that.
+    /// `run` was current when the flush was requested.
+    pub(super) fn report_failures(&self, run: &Run) -> Result<()> {
+        let known = self.reported_count.load(Ordering::Relaxed);
+        let dropped = self.dropped_failures.report_after(&self.target, known);
+        let held = run.failure().inspect(|_| self.sequence.restart_after(run.number()));
+        if let Some((count, cause)) = dropped {
+            self.reported_count.fetch_max(count, Ordering::Relaxed);
+            return Err(earlier_failure(&cause));
+        }
+        held.map_or(Ok(()), |cause| Err(earlier_failure(&cause)))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Origin {
+    /// Whether the failure of this append means that `other` has failed too.
+    fn implies(self, other: Origin) -> bool {
+        (self.thread, self.run) == (other.thread, other.run) && self.number <= other.number
+    }
+}
+
+fn earlier_failure(cause: &dyn std::fmt::Display) -> Error {
+    TopicError::EarlierAppendFailed { cause: cause.to_string() }.into()
+}
