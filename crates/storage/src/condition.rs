@@ -92,8 +92,8 @@ pub enum Condition {
     BehindBucket,
     /// A write or a sync has failed.
     #[error(
-        "the partition rejects appends after an I/O error; check the disk and reopen it, which a \
-         running broker does by itself"
+        "the partition rejects appends after an I/O error; check the disk, and the engine will \
+         reopen it"
     )]
     Poisoned,
     /// The partition's last batches may have been in a journal that is missing or damaged.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The commit of a poll whose messages have yet to reach their consumer. It is in effect, but
-/// retention keeps its messages.
+/// retention keeps its messages, and a restart undoes it.
 ///
 /// Dropping it without [`ProvisionalCommit::confirm`] undoes the commit, unless the consumer's
 /// offset was stored or deleted since. The partition does that before it next reads the offset.

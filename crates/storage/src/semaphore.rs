@@ -52,6 +52,10 @@ impl TaskTracker {
         SemaphorePermit(Rc::clone(&self.0), 1)
     }
 
+    pub(crate) fn is_idle(&self) -> bool {
+        self.0.free_units.get() == usize::MAX
+    }
+
     pub(crate) async fn wait_until_idle(&self) {
         self.0.acquire(usize::MAX).await;
     }

@@ -211,7 +211,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     },
     Subcommand {
         full_name: "cluster upgrade",
-        summary: "Raise the cluster to the highest level that all members support",
+        summary: "Raise the cluster to this release's level, once all members support it",
         details: "Afterwards, no node can roll back to a release without that level.",
         examples: "corelog-broker cluster upgrade --config node1.toml",
         applicable_option_key_patterns: &[CLUSTER_ADMIN_OPTIONS],

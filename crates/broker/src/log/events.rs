@@ -264,8 +264,8 @@ impl EventLogger {
         consumer_name: Option<&str>,
     ) {
         log_event!(self, consumer_blocks_retention, WARN, { %partition, %consumer, consumer_name, },
-            "this consumer blocks the topic's retention; let it catch up, delete its offset or its \
-             group, or start with --retention-ignores-consumers");
+            "this consumer blocks the topic's retention; let it catch up, delete the group or a \
+             single consumer's offset, or start with --retention-ignores-consumers");
     }
 
     pub(crate) fn log_consumer_blocks_deletion(
@@ -277,7 +277,7 @@ impl EventLogger {
         log_event!(self, consumer_blocks_deletion, WARN,
             { %partition, %consumer, consumer_name, offset, bytes, },
             "segments are not deleted because this consumer has not read them; let it catch up, or \
-             delete its offset or its group, and repeat the request");
+             delete the group or a single consumer's offset, and repeat the request");
     }
 
     pub(crate) fn log_partition_read_only(&self, partition: PartitionId, accept: &Path) {

@@ -120,7 +120,7 @@ pub(crate) async fn serve_connection(
     let Some(commit) = session.unconfirmed_commit.take() else { return exit };
     let is_delivered = match &exit {
         Ok(_) => boxed(has_client_received_everything(server, &socket)).await,
-        Err(error) => error.is_shutdown() && commit.is_reply_sent,
+        Err(error) => error.is_shutdown() && commit.is_reply_sent && !socket.has_failed(),
     };
     if is_delivered {
         commit.confirm();

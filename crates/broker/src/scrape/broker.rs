@@ -76,7 +76,7 @@ const ENGINE_UP: MetricDescriptor = (
 const HEALTH_CHECKS: MetricDescriptor = (
     "corelog_broker_health_checks_total",
     MetricKind::Counter,
-    "Completed rounds of the check that reopens failed partitions.",
+    "Completed rounds of the periodic check of the partitions.",
 );
 const TLS_EXPIRY: MetricDescriptor = (
     "corelog_broker_tls_certificate_expiry_timestamp_seconds",

@@ -28,6 +28,14 @@ impl Store {
     /// first checkpoint. No Raft entries describe it, so every node that joins begins with a
     /// snapshot. The change takes effect when the store is next opened.
     pub(crate) async fn bootstrap(&self, addresses: Addresses) -> io::Result<()> {
+        self.bootstrap_at_level(addresses, FeatureLevel::Three).await
+    }
+
+    async fn bootstrap_at_level(
+        &self,
+        addresses: Addresses,
+        level: FeatureLevel,
+    ) -> io::Result<()> {
         let describe = async |&(id, incarnation): &(_, u64)| {
             let (partition, log) =
                 (PartitionIncarnation::new(id, incarnation), self.engine_client.log(id));
@@ -65,15 +73,13 @@ impl Store {
         let last = self.state().applied_log_id_and_membership.last_log_id.unwrap_or(first);
         let index = last.index.max(self.catalog.applied().unwrap_or(0));
         let last = Some(LogId::new(last.leader_id, index));
-        let level = self.state().level;
         let checkpoint = Checkpoint {
             meta: single_node_snapshot_meta(id, addresses, last)?,
             catalog: (self.catalog.applied(), export.into()),
             record: (index, self.embedder_state.current().into()),
             partitions,
             starts: Some(self.start_offsets_for_level_upgrade(&[]).await?),
-            // `force-init` keeps level 2, so that the nodes can still be rolled back.
-            has_level_three: level != FeatureLevel::Two,
+            has_level_three: level == FeatureLevel::Three,
         };
         boxed(self.save_checkpoint(Arc::new(checkpoint))).await?;
         self.assign_new_cluster_id().await
@@ -100,8 +106,9 @@ impl Store {
         }
         if self.may_have_lost_entries() {
             // The engine may hold batches whose entries were lost, so bootstrap from the engine's
-            // contents.
-            self.bootstrap(addresses).await?;
+            // contents. Level 3 would prevent a rollback, so only `cluster upgrade` reaches it.
+            let level = self.state().level;
+            self.bootstrap_at_level(addresses, level).await?;
             let reset = |hard_state: &mut HardState| {
                 (hard_state.is_suspect, hard_state.staging_until) = (false, None)
             };

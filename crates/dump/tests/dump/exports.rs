@@ -163,3 +163,12 @@ fn a_segment_with_a_gap_is_not_mistaken_for_an_export() {
     let output = dump_command().args(["verify", "-"]).stdin(redirected).output().unwrap();
     assert!(output.stdout.starts_with(b"corrupt"), "{output:?}");
 }
+
+#[test]
+fn an_export_is_closed_to_other_users() {
+    use std::os::unix::fs::MetadataExt;
+    let scratch = ScratchDir::new();
+    let (topic, export) = (write_topic(&scratch), scratch.path().join("export"));
+    dump(with_path(&["extract", "-o", export.to_str().unwrap()], &topic)).expect_exit(0);
+    assert_eq!(export.metadata().unwrap().mode() & 0o007, 0);
+}

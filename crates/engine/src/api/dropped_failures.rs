@@ -1,9 +1,11 @@
-//! Remembers the failed appends whose results were dropped, until a flush or the close reports them.
+//! Remembers the failed appends that no result has reported, until a flush or the close does. Either the
+//! result was dropped, or it had been returned before the write.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use corelog_format::Identifier;
+use corelog_shard::PartitionId;
 
 use crate::catalog::{CatalogModel, Resolved};
 
@@ -28,6 +30,17 @@ struct Failures {
     reported_count: u64,
     /// The error of the first failure after `reported_count`, or else of the one before.
     cause: String,
+    /// Whether a handle has appended with `Ack::Appended`.
+    has_early_acks: bool,
+}
+
+impl Failures {
+    fn add(&mut self, cause: &dyn std::fmt::Display) {
+        if self.count == self.reported_count {
+            self.cause = cause.to_string();
+        }
+        self.count += 1;
+    }
 }
 
 impl AppendTarget {
@@ -38,21 +51,36 @@ impl AppendTarget {
 
 impl DroppedFailures {
     pub(crate) fn record(&self, target: &AppendTarget, cause: &dyn std::fmt::Display) {
+        self.update(target, |failures| failures.add(cause));
+    }
+
+    pub(crate) fn expect_early_acks(&self, target: &AppendTarget) {
+        self.update(target, |failures| failures.has_early_acks = true);
+    }
+
+    /// Records that a reopen may drop the unwritten appends of `id`, if any was acknowledged.
+    pub(crate) fn record_unwritten_appends(&self, id: PartitionId) {
+        let mut all = self.lock();
+        let failures = all.get_mut(&(id.stream, Some(id.topic), Some(id.partition)));
+        if let Some(failures) = failures.filter(|it| it.has_early_acks) {
+            failures.add(&"the partition failed before it had written all acknowledged appends");
+        }
+    }
+
+    fn update(&self, target: &AppendTarget, update: impl FnOnce(&mut Failures)) {
         let new = || Failures {
             target: target.clone(),
             count: 0,
             reported_count: 0,
             cause: String::new(),
+            has_early_acks: false,
         };
         let mut all = self.lock();
         let failures = all.entry(target.key()).or_insert_with(new);
         if failures.target.topic != target.topic {
             *failures = new();
         }
-        if failures.count == failures.reported_count {
-            failures.cause = cause.to_string();
-        }
-        failures.count += 1;
+        update(failures);
     }
 
     /// The number of failures that a new handle need not report.

@@ -99,7 +99,10 @@ impl Engine {
     }
 
     pub(crate) fn start_reopener(&mut self) -> io::Result<()> {
-        let reopener = Some(super::reopener::start(self.client())?);
+        let reopener = Some(super::reopener::start(
+            self.client(),
+            Arc::clone(&self.handle_clients.dropped_failures),
+        )?);
         self.running.as_mut().expect("the engine has just been opened").reopener = reopener;
         Ok(())
     }

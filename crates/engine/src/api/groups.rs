@@ -116,13 +116,18 @@ impl Groups {
         self.of(client).iter().filter(|group| left(group)).count()
     }
 
-    /// Undoes the provisional `commit` of a member's poll, if `partition` is still assigned to that
-    /// member. Otherwise the commit is kept, because another member may have continued from it.
+    /// Undoes the provisional `commit` of a member's poll, unless the group has assigned `partition` to
+    /// another member while this one remains. That member may have continued from the commit.
     pub fn undo_commit(&self, member: Member, partition: u32, commit: ProvisionalCommit) {
         let authorized = self.authorize_member_call(member, partition, |slot| {
             slot.begin_offset_store(member.client).map(|epoch| (epoch, ()))
         });
-        let Ok((call, ())) = authorized else { return commit.confirm() };
+        let call = match authorized {
+            Ok((call, ())) => call,
+            // A client's other connection has ended its membership first.
+            Err(Refusal::Group(GroupError::NotMember(_))) => return drop(commit),
+            Err(_) => return commit.confirm(),
+        };
         drop(commit);
         call.partition_slot.end_offset_store(call.ownership_epoch, None);
     }

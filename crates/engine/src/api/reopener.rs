@@ -4,14 +4,16 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use corelog_shard::PartitionId;
+use corelog_shard::{FailureReason, PartitionId};
 use corelog_storage::{OpenReport, Remedy};
 use futures_lite::future::{block_on, poll_once};
 
 use crate::api::client::Client;
+use crate::api::dropped_failures::DroppedFailures;
 use crate::api::error::ReopenError;
 use crate::api::stats::EngineStats;
 
@@ -28,12 +30,22 @@ struct Reopener {
     backoff: HashMap<PartitionId, (Instant, Duration)>,
     /// They are polled without blocking, so that a hung one does not delay the others.
     in_flight: HashMap<PartitionId, ReopenFuture>,
+    dropped_failures: Arc<DroppedFailures>,
+}
+
+/// A partition that a reopen may put back into service.
+struct Failed {
+    id: PartitionId,
+    may_have_unwritten_appends: bool,
 }
 
 /// Starts the thread, which ends after `Faults::stop`.
-pub(crate) fn start(client: Client) -> io::Result<JoinHandle<()>> {
+pub(crate) fn start(
+    client: Client,
+    dropped_failures: Arc<DroppedFailures>,
+) -> io::Result<JoinHandle<()>> {
     let run = move || {
-        let mut reopener = Reopener::default();
+        let mut reopener = Reopener { dropped_failures, ..Reopener::default() };
         while client.control.faults.wait_for_fault() {
             reopener.run_until_healthy(&client);
         }
@@ -62,27 +74,40 @@ impl Reopener {
         }
     }
 
-    fn begin_due_attempts(&mut self, client: &Client, failed: Vec<PartitionId>) {
+    fn begin_due_attempts(&mut self, client: &Client, failed: Vec<Failed>) {
         let now = Instant::now();
         // Keep the backoff for a while after a success, because on a full disk the next write fails
         // again.
         self.backoff.retain(|_, (due, _)| now < *due + 2 * BACKOFF_MAX);
-        for id in failed {
+        for Failed { id, may_have_unwritten_appends } in failed {
             let (due, delay) = self.backoff.entry(id).or_insert((now, CHECK_INTERVAL / 2));
             if *due <= now && self.in_flight.len() < CONCURRENT_REOPENS_MAX {
                 *delay = (*delay * 2).min(BACKOFF_MAX);
                 *due = now + *delay;
-                self.in_flight.entry(id).or_insert_with(|| Box::pin(client.reopen_as(id, true)));
+                self.in_flight.entry(id).or_insert_with(|| {
+                    // Until the reopen, every flush fails by itself.
+                    if may_have_unwritten_appends {
+                        self.dropped_failures.record_unwritten_appends(id);
+                    }
+                    Box::pin(client.reopen_as(id, true))
+                });
             }
         }
     }
 }
 
-/// The partitions that a reopen may put back into service.
-fn failed_partitions(stats: &EngineStats) -> Vec<PartitionId> {
+fn failed_partitions(stats: &EngineStats) -> Vec<Failed> {
     let open = stats.shards.iter().flat_map(|shard| &shard.partitions);
     let poisoned = open.filter(|(_, it)| it.poisoned && it.condition.remedy() == Remedy::Reopen);
     let unopened = stats.shards.iter().flat_map(|shard| &shard.failed);
     let unopened = unopened.filter(|failure| failure.reason.is_transient());
-    poisoned.map(|(id, _)| *id).chain(unopened.map(|failure| failure.partition)).collect()
+    let poisoned = poisoned.map(|(id, it)| Failed {
+        id: *id,
+        may_have_unwritten_appends: it.watermarks.written() < it.watermarks.appended(),
+    });
+    let unopened = unopened.map(|it| Failed {
+        id: it.partition,
+        may_have_unwritten_appends: matches!(it.reason, FailureReason::Panicked(_)),
+    });
+    poisoned.chain(unopened).collect()
 }

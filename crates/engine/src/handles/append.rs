@@ -10,14 +10,14 @@ use std::{io, mem};
 
 use corelog_format::Message;
 use corelog_shard::{AppendCall, AppendError, Attempt, ShardThread};
-use corelog_storage::{Appended, Run};
+use corelog_storage::{Ack, Appended, Run};
 
 use super::Topic;
 use super::binding::Binding;
 use super::lane::{Lane, Origin};
 use crate::{Error, Result};
 
-/// The appends that one thread has made through any handle.
+/// The appends and trims that one thread has made through any handle.
 struct ThreadAppends {
     id: ThreadId,
     made: Cell<u64>,
@@ -30,9 +30,26 @@ thread_local! {
         ThreadAppends { id: thread::current().id(), made: Cell::new(0), seen: Cell::new(0) };
 }
 
-/// Whether an append of this thread may still be in flight.
-pub(super) fn has_unawaited_appends() -> bool {
+/// Whether an append or a trim of this thread may still be in flight.
+pub(super) fn has_unawaited_changes() -> bool {
     APPENDS.with(|appends| appends.made != appends.seen)
+}
+
+/// Makes `trim` count for [`has_unawaited_changes`] until it completes.
+pub(super) fn track_trim<T>(trim: impl Future<Output = T>) -> impl Future<Output = T> {
+    let thread = APPENDS.with(|appends| {
+        appends.made.update(|made| made + 1);
+        appends.id
+    });
+    async move {
+        let result = trim.await;
+        count_as_seen(thread);
+        result
+    }
+}
+
+fn count_as_seen(origin: ThreadId) {
+    APPENDS.with(|appends| appends.seen.update(|seen| seen + u64::from(appends.id == origin)));
 }
 
 pub(super) struct Append {
@@ -111,9 +128,7 @@ impl Append {
 
     /// Returns the result to the program. `response` is `None` if the append was not sent.
     fn finish(&mut self, response: Option<Result<Appended, AppendError>>) -> Result<Appended> {
-        APPENDS.with(|appends| {
-            appends.seen.update(|seen| seen + u64::from(appends.id == self.origin.thread));
-        });
+        count_as_seen(self.origin.thread);
         match (mem::replace(&mut self.stage, Stage::Done), response) {
             (_, Some(response)) => response.map_err(|error| {
                 self.lane.see_failure(self.origin);
@@ -137,6 +152,9 @@ fn submit<'a>(
     let (id, binding) = (topic.id()?, &topic.binding);
     binding.check_not_deleted()?;
     topic.lane.check_no_refusal(origin.thread)?;
+    if topic.ack == Ack::Appended {
+        topic.lane.expect_early_ack();
+    }
     let (client, queue) = (binding.append_client(), binding.overflow_queue(id));
     let prepared = client.prepare_append(id, messages, topic.ack, run)?;
     let attempt = if queue.is_idle() { prepared.try_send(client) } else { Attempt::Busy(prepared) };

@@ -7,11 +7,12 @@
 //! | was refused by the handle | from the same thread | its result is seen or dropped |
 //!
 //! A dropped failure is recorded for the next flush, unless its thread has seen an earlier failure of
-//! the same run, which implies it.
+//! the same run, which implies it. The next flush of that thread reports it too, because clones of a
+//! handle share their lane.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::ThreadId;
+use std::thread::{self, ThreadId};
 
 use corelog_storage::{Run, Sequence};
 
@@ -19,12 +20,16 @@ use crate::api::dropped_failures::{AppendTarget, DroppedFailures};
 use crate::error::TopicError;
 use crate::{Error, Result};
 
+/// Threads may end without a flush, so only the latest of their dropped failures are kept.
+const UNAWARE_THREADS_MAX: usize = 256;
+
 pub(super) struct Lane {
     pub(super) target: AppendTarget,
     pub(super) sequence: Sequence,
     dropped_failures: Arc<DroppedFailures>,
     /// Whether `state.refusals` has an entry.
     has_refusals: AtomicBool,
+    has_early_acks: AtomicBool,
     /// The number of the partition's dropped failures that this lane's flushes have reported.
     reported_count: AtomicU64,
     state: Mutex<State>,
@@ -35,6 +40,8 @@ struct State {
     /// The refused appends whose results are still held and unseen, at most one per thread.
     refusals: Vec<(Origin, String)>,
     last_seen_failure: Option<Origin>,
+    /// The threads that have not flushed since a dropped failure of theirs, with its cause.
+    unaware_threads: Vec<(ThreadId, String)>,
 }
 
 /// Identifies an append within its lane.
@@ -54,7 +61,17 @@ impl Lane {
             sequence: Sequence::default(),
             dropped_failures,
             has_refusals: AtomicBool::new(false),
+            has_early_acks: AtomicBool::new(false),
             state: Mutex::default(),
+        }
+    }
+
+    /// Call this before an append that is acknowledged before its write, and that a reopen may drop.
+    #[inline]
+    pub(super) fn expect_early_ack(&self) {
+        if !self.has_early_acks.load(Ordering::Acquire) {
+            self.dropped_failures.expect_early_acks(&self.target);
+            self.has_early_acks.store(true, Ordering::Release);
         }
     }
 
@@ -90,7 +107,7 @@ impl Lane {
     /// Handles the dropped result of a refused append.
     pub(super) fn drop_refusal(&self, origin: Origin) {
         if let Some(cause) = self.end_refusal(origin) {
-            self.dropped_failures.record(&self.target, &cause);
+            self.record_dropped_failure(origin, &cause);
         }
     }
 
@@ -105,10 +122,20 @@ impl Lane {
 
     /// Handles a failure on the shard whose result was dropped.
     pub(super) fn drop_failure(&self, origin: Origin, error: &dyn std::fmt::Display) {
-        if self.state().last_seen_failure.is_none_or(|seen| !seen.implies(origin)) {
-            self.dropped_failures.record(&self.target, error);
+        let is_unknown = self.state().last_seen_failure.is_none_or(|seen| !seen.implies(origin));
+        if is_unknown {
+            self.record_dropped_failure(origin, error);
         }
         self.sequence.restart_after(origin.run);
+    }
+
+    fn record_dropped_failure(&self, origin: Origin, cause: &dyn std::fmt::Display) {
+        self.dropped_failures.record(&self.target, cause);
+        let threads = &mut self.state().unaware_threads;
+        if threads.iter().all(|(thread, _)| *thread != origin.thread) {
+            threads.drain(..threads.len().saturating_sub(UNAWARE_THREADS_MAX));
+            threads.push((origin.thread, cause.to_string()));
+        }
     }
 
     /// Fails if an append before a completed flush has failed, and the program has not seen that.
@@ -117,11 +144,14 @@ impl Lane {
         let known = self.reported_count.load(Ordering::Relaxed);
         let dropped = self.dropped_failures.report_after(&self.target, known);
         let held = run.failure().inspect(|_| self.sequence.restart_after(run.number()));
+        let is_own = |(id, _): &mut (ThreadId, String)| *id == thread::current().id();
+        let own = self.state().unaware_threads.extract_if(.., is_own).next();
         if let Some((count, cause)) = dropped {
             self.reported_count.fetch_max(count, Ordering::Relaxed);
             return Err(earlier_failure(&cause));
         }
-        held.map_or(Ok(()), |cause| Err(earlier_failure(&cause)))
+        let cause = own.map(|(_, cause)| cause).or(held.map(|error| error.to_string()));
+        cause.map_or(Ok(()), |cause| Err(earlier_failure(&cause)))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

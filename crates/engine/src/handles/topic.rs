@@ -10,7 +10,7 @@ use corelog_format::{AsMessage, Identifier};
 use corelog_shard::{Call, PartitionId, Scope};
 use corelog_storage::{Ack, LogBounds};
 
-use super::append::{Append, has_unawaited_appends};
+use super::append::{Append, has_unawaited_changes, track_trim};
 use super::binding::{Binding, MayBeBusy, retry_while_busy};
 use super::lane::Lane;
 use super::{Consumer, Pending, Reader};
@@ -24,8 +24,8 @@ use crate::{Error, Poll, Result, TopicUpdate};
 ///
 /// Requests return a [`Pending`] result, to `.await` or to `.wait()` for. One thread's requests to a
 /// partition take effect in call order, even if several are in flight. If an append fails, so do the
-/// later ones that this handle or a clone has in flight to that partition, until a result or a flush has
-/// reported the failure. At a limit, a request waits instead of failing.
+/// later ones that this handle or a clone has in flight to that partition, until a failed result is seen or
+/// dropped, or a flush has reported it. At a limit, a request waits instead of failing.
 ///
 /// A topic has one or more partitions. Each is a log with its own offsets, which count its messages from
 /// 0. If the topic has several, select one with [`partition`](Topic::partition) or
@@ -83,14 +83,19 @@ impl Topic {
     ///
     /// # Errors
     /// [`TopicError::EarlierAppendFailed`] if one of them has failed, and its result has not reported
-    /// that. Each failure is reported once, and the other appends are durable.
+    /// that. The other appends are durable. Each handle reports a failure once, and so does the thread
+    /// that has dropped it.
     pub fn flush(&self) -> Pending<()> {
         let (lane, run) = (Arc::clone(&self.lane), self.lane.sequence.current_run());
         let refusal = lane.check_no_refusal(thread::current().id());
         let flushed = self.request(|client, id| client.flush(id, Ack::Durable), |()| ());
-        Pending::new(
-            async move { flushed.await.and_then(|()| lane.report_failures(&run)).and(refusal) },
-        )
+        Pending::new(async move {
+            match flushed.await {
+                Err(error) if !error.may_be_stored() => Err(error),
+                // A fault implies the failures before it.
+                flushed => flushed.and(lane.report_failures(&run)).and(refusal),
+            }
+        })
     }
 
     /// Reads the messages whose offsets are in the range `offsets`, such as `..`, `100..` or `5..10`.
@@ -171,7 +176,9 @@ impl Topic {
     /// The errors of [`Client::delete_before`](crate::Client::delete_before), such as `BeyondEnd` if
     /// `offset` is above the offset of the next message.
     pub fn trim(&self, offset: u64) -> Pending<()> {
-        self.request(move |client, id| client.delete_before(id, offset), drop)
+        Pending::new(track_trim(
+            self.request(move |client, id| client.delete_before(id, offset), drop),
+        ))
     }
 
     /// Limits the topic to about `bytes`, at least 1 MiB, by deleting its oldest segments; `None` removes
@@ -292,7 +299,7 @@ impl Topic {
     }
 
     fn bounds<T: Send + 'static>(&self, finish: fn(LogBounds) -> T) -> Pending<T> {
-        match has_unawaited_appends() {
+        match has_unawaited_changes() {
             true => self.request(corelog_shard::Client::bounds_after_appends, finish),
             // This does not wait for the appends of other threads. A visible end of 0 changes nothing.
             false => self.request(|client, id| client.set_visible(id, 0), finish),

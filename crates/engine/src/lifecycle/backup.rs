@@ -191,7 +191,8 @@ pub(crate) fn back_up(
         match attempt_backup(reconciler, &to, client, jobs, settings, guard, damage) {
             // Copying only the changed partition again would show it at a later instant.
             Err(BackupError::Overtaken) if !guard.is_abandoned() => {
-                durable::remove_matching(to.root(), |name| name == names::STREAMS_DIR)?;
+                let markers = [INCOMPLETE_BACKUP_FILE, names::CATALOG_FILE];
+                durable::remove_matching(to.root(), |name| markers.iter().all(|it| name != *it))?;
             }
             result => return result,
         }
@@ -253,7 +254,11 @@ fn attempt_backup(
             total_bytes += bytes;
             needed_bytes += bytes - if is_linked { partition::sealed_bytes(snapshot) } else { 0 };
         }
-        refuse_if_too_large(to, needed_bytes)?;
+        refuse_if_too_large(from, to, needed_bytes)?;
+        // These files, such as the users, must be of the same time as the catalog.
+        let mut copier = Copier::new(&is_cancelled);
+        copy_top_level_files(&mut copier, from, to)?;
+        report.copied_bytes += copier.copied_bytes;
         guard.progress().restart(total_bytes);
         for (entry, snapshot) in catalog.partitions.iter().zip(snapshots) {
             let backup = PartitionBackup {
@@ -276,9 +281,6 @@ fn attempt_backup(
             };
             shortfall.missing.extend(missing.into_iter().map(|it| (entry.id, it)));
         }
-        let mut copier = Copier::new(&is_cancelled);
-        copy_top_level_files(&mut copier, from, to)?;
-        report.copied_bytes += copier.copied_bytes;
         Ok(())
     };
     let copied = copy_files();
@@ -319,11 +321,21 @@ fn device_of(path: &Path) -> Option<u64> {
     fs::metadata(path).ok().map(|it| it.dev())
 }
 
-/// Fails unless `needed_bytes` fit into `to`, which is then emptied so that it can be used again.
-fn refuse_if_too_large(to: &DataDir, needed_bytes: u64) -> Result<(), BackupError> {
+/// Fails unless `log_bytes` and a margin fit into `to`, which is then emptied so that it can be used
+/// again.
+fn refuse_if_too_large(from: &DataDir, to: &DataDir, log_bytes: u64) -> Result<(), BackupError> {
     let path = to.root().to_owned();
-    let volume = Volumes::new(Vec::new(), vec![path.clone()]).measure().pop();
-    let Some(volume) = volume.filter(|it| it.free_bytes < needed_bytes) else { return Ok(()) };
+    let Some(volume) = Volumes::new(Vec::new(), vec![path.clone()]).measure().pop() else {
+        return Ok(());
+    };
+    // Indexes need about 1 %. The engine's own disk must also keep space for appends, because
+    // retention waits for the backup.
+    let is_shared = device_of(from.root()) == device_of(&path);
+    let margin = if is_shared { log_bytes.min(volume.total_bytes / 10) } else { log_bytes / 100 };
+    let needed_bytes = log_bytes + margin;
+    if needed_bytes <= volume.free_bytes {
+        return Ok(());
+    }
     durable::remove(&to.catalog_path())?;
     durable::remove(&path.join(INCOMPLETE_BACKUP_FILE))?;
     Err(BackupError::NoSpace { path, needed_bytes, free_bytes: volume.free_bytes })

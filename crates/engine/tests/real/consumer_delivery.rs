@@ -101,3 +101,33 @@ fn a_poll_that_cannot_commit_fails() {
     let error = poll(10_000).unwrap_err().to_string();
     assert!(error.contains("10000 consumers"), "{error}");
 }
+
+#[test]
+fn a_restart_keeps_a_provisional_commit_only_if_it_was_confirmed() {
+    let dir = fresh_dir("provisional_commits");
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
+    client.append_blocking(PARTITION, tagged_batch(0, 5, 1), Ack::Durable).unwrap();
+    let keys = [1, 2].map(|number| ConsumerKey::consumer(Identifier::Numeric(number)));
+    let [delivered, _undelivered] = keys.map(|key| {
+        client.store_offset(PARTITION, key, 0, Ack::Durable).wait().unwrap();
+        let polled = client.poll_blocking(PARTITION, Poll::next(key).commit_provisionally(key));
+        polled.unwrap().take_provisional_commit().unwrap()
+    });
+    client
+        .store_offset(PARTITION, ConsumerKey::consumer(Identifier::Numeric(3)), 0, Ack::Durable)
+        .wait()
+        .unwrap();
+    let file = crate::support::partition_dir(&dir, PARTITION).join("consumer_offsets");
+    let unconfirmed = std::fs::read(&file).unwrap();
+    delivered.confirm();
+    until(
+        "the confirmed commit is stored",
+        || std::fs::read(&file).unwrap() != unconfirmed,
+        |it| *it,
+    );
+    engine.close_blocking().unwrap();
+
+    let engine = builder(&dir, 1).open().unwrap();
+    let offsets = keys.map(|key| engine.client().offset(PARTITION, key).wait().unwrap());
+    assert_eq!(offsets, [Some(4), Some(0)]);
+}

@@ -29,6 +29,30 @@ fn requests_follow_an_append_that_was_not_awaited() {
 }
 
 #[test]
+fn requests_follow_a_trim_that_was_not_awaited() {
+    let (_engine, orders) = open_orders("order_after_trim");
+    append_numbers(&orders, 10);
+    for start in 1..9 {
+        let trim = orders.trim(start);
+        match start % 2 {
+            0 => assert_eq!(orders.offsets().wait().unwrap(), start..10),
+            _ => assert_eq!(offsets(orders.read(0..)), Vec::from_iter(start..10)),
+        }
+        trim.wait().unwrap();
+    }
+}
+
+#[test]
+fn the_flush_of_a_clone_does_not_hide_a_dropped_failure_from_its_thread() {
+    let (engine, orders) = open_orders("order_failure_of_clone");
+    drop(append_nothing(&orders));
+    std::thread::scope(|it| _ = it.spawn(|| orders.flush().wait().unwrap_err()));
+    orders.flush().wait().unwrap_err();
+    orders.flush().wait().unwrap();
+    engine.close_blocking().unwrap();
+}
+
+#[test]
 fn no_request_overtakes_a_commit_that_waits_for_an_append() {
     let (engine, orders) = open_orders("order_after_commit");
     let worker = orders.consumer("worker").wait().unwrap();

@@ -89,6 +89,7 @@ fn a_partition_is_reopened_after_a_fault_and_a_flush_reports_what_was_lost() {
     let (disk, _mounted) = mount("automatic_reopen");
     let engine = Engine::builder(disk.join("data")).shards(1).journal(false).open().unwrap();
     let jobs = engine.topic("shop", "jobs").unwrap();
+    let other_handle = engine.topic("shop", "jobs").unwrap();
     jobs.append("kept").wait().unwrap();
     let log = partition_dir(&disk.join("data"), jobs.id().unwrap()).join(format!("{:020}.log", 0));
     small_disk::set_immutable(&log, true);
@@ -100,8 +101,10 @@ fn a_partition_is_reopened_after_a_fault_and_a_flush_reports_what_was_lost() {
         until("appends resume", || jobs.append("new").wait().ok(), Option::is_some),
         Some(1)
     );
-    jobs.flush().wait().unwrap_err();
-    jobs.flush().wait().unwrap();
+    for handle in [&jobs, &other_handle] {
+        handle.flush().wait().unwrap_err();
+        handle.flush().wait().unwrap();
+    }
     engine.close_blocking().unwrap();
 }
 

@@ -1,4 +1,4 @@
-//! Keeps requests from overtaking the appends that they depend on.
+//! Keeps requests from overtaking the appends and trims that they depend on.
 //!
 //! An append is invisible until it is acknowledged. A request that refers to such an append, such as
 //! the commit of its offset, waits for it, and so do the partition's later requests except polls.
@@ -56,7 +56,7 @@ impl HeldRequests {
     }
 }
 
-/// Whether the result of `op` depends on an append that is still in flight.
+/// Whether the result of `op` depends on an append or a trim that is still in flight.
 pub(crate) fn depends_on_appends<P: Platform>(
     op: &PartitionOp,
     partition: &OpenPartition<P>,
@@ -64,6 +64,7 @@ pub(crate) fn depends_on_appends<P: Platform>(
     let reaches_beyond_end = match op {
         PartitionOp::StoreOffset { offset: Some(last), .. } => *last >= partition.readable_end(),
         PartitionOp::DeleteBefore { offset, .. } => *offset > partition.readable_end(),
+        PartitionOp::BoundsAfterAppends { .. } if partition.has_unstored_trims() => return true,
         PartitionOp::BoundsAfterAppends { .. } => true,
         _ => false,
     };
@@ -82,7 +83,14 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         self.held_requests.0.borrow_mut().insert(id, held);
         let state = Rc::clone(self);
         self.spawn(async move {
-            if let Err(message) = catch_panic_async(partition.finish_appends()).await {
+            let waits_for_trims = matches!(op, PartitionOp::BoundsAfterAppends { .. });
+            let finished = async {
+                partition.finish_appends().await;
+                if waits_for_trims {
+                    partition.finish_storing_trims().await;
+                }
+            };
+            if let Err(message) = catch_panic_async(finished).await {
                 state.fail_partition(id, message);
             }
             let held = state.held_requests.0.borrow_mut().remove(&id);

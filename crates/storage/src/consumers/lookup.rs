@@ -54,11 +54,19 @@ impl OffsetsState {
                 Some(previous) => self.offsets.insert(key, previous),
                 None => self.offsets.remove(&key),
             };
-            self.last_change_sequence += 1;
         } else if !undoable.commit.is_confirmed() {
             return;
         }
+        self.last_change_sequence += 1;
         self.undoable_commits.remove(&key);
+    }
+
+    /// Each key with the offset that it would have if its provisional commit were undone.
+    pub(super) fn confirmed_offsets(&self) -> impl Iterator<Item = (ConsumerKey, Option<u64>)> {
+        self.offsets.iter().map(|(key, offset)| {
+            let undoable = self.undoable_commits.get(key).filter(|it| !it.commit.is_confirmed());
+            (*key, undoable.map_or(Some(*offset), |it| it.previous))
+        })
     }
 
     /// See [`ConsumerOffsets::retention_holders`](super::ConsumerOffsets::retention_holders).
@@ -66,12 +74,9 @@ impl OffsetsState {
         &self,
         partition: u32,
     ) -> impl Iterator<Item = (ConsumerKey, Option<u64>)> {
-        let committed = self.offsets.iter().map(|(key, offset)| {
-            let undoable = self.undoable_commits.get(key).filter(|it| !it.commit.is_confirmed());
-            (*key, undoable.map_or(Some(*offset), |it| it.previous))
-        });
         let groups = self.groups.settings.iter().filter(move |it| it.hold.covers(partition));
         let keys = groups.map(|group| ConsumerKey::group(group.id));
-        committed.chain(keys.filter(|key| !self.offsets.contains_key(key)).map(|key| (key, None)))
+        self.confirmed_offsets()
+            .chain(keys.filter(|key| !self.offsets.contains_key(key)).map(|key| (key, None)))
     }
 }

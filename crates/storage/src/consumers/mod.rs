@@ -143,7 +143,8 @@ impl ConsumerOffsets {
         self.state.borrow().retention_holders(partition).collect()
     }
 
-    /// The stored offsets, in the order of their file.
+    /// The offsets that may outlive this process, in the order of their file. That excludes
+    /// unconfirmed commits, because a crash breaks their connections.
     pub(crate) fn entries(&self) -> Vec<OffsetEntry> {
         let entry = |(ConsumerKey { kind, id, name_hash }, offset)| OffsetEntry {
             kind,
@@ -151,7 +152,9 @@ impl ConsumerOffsets {
             name_hash,
             offset,
         };
-        self.stored_offsets().into_iter().map(entry).collect()
+        let state = self.state.borrow();
+        let confirmed = state.confirmed_offsets().filter_map(|(key, offset)| Some((key, offset?)));
+        confirmed.map(entry).collect()
     }
 
     /// Every consumer and group with its stored offset.

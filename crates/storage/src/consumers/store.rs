@@ -167,16 +167,21 @@ pub(crate) trait StoresOffsets: PartitionWithOffsets {
                     let sleep = shared.platform().clock().sleep(STORE_DELAY_MAX);
                     wait_for_either(sleep, store_requested).await;
                 }
-                // After a failure, the next iteration of the loop retries.
-                let store = boxed(async { _ = writer.store_offsets_and_notify_waiters().await });
-                let awaited = boxed(async {
-                    while !is_awaited() {
-                        offsets.store_requested.wait().await;
-                    }
-                });
-                shared.run_background_store(store, awaited).await;
+                // A confirmation wakes nobody, so this task runs until every commit is settled.
+                offsets.state.borrow_mut().settle_commits();
+                if is_awaited() || !offsets.state.borrow().is_durable() {
+                    // After a failure, the next iteration of the loop retries.
+                    let store =
+                        boxed(async { _ = writer.store_offsets_and_notify_waiters().await });
+                    let awaited = boxed(async {
+                        while !is_awaited() {
+                            offsets.store_requested.wait().await;
+                        }
+                    });
+                    shared.run_background_store(store, awaited).await;
+                }
                 let state = inner.consumer_offsets().state.borrow();
-                if state.is_closed || state.is_durable() {
+                if state.is_closed || (state.is_durable() && state.undoable_commits.is_empty()) {
                     break;
                 }
             }

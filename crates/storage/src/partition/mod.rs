@@ -156,6 +156,8 @@ struct Inner<P: Platform, A: Answer> {
     /// been acknowledged as durable.
     is_durable_end_unknown: Cell<bool>,
     running_trims: TaskTracker,
+    /// The exact trims that have yet to store their start.
+    unstored_trims: TaskTracker,
     hidden_prefix: Cell<HiddenPrefix>,
     hidden_segment_deletion: HiddenSegmentDeletion,
     tiering: Option<Rc<Tiering<P>>>,
@@ -430,6 +432,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 is_replaced_by_new_instance: Cell::new(false),
                 is_durable_end_unknown: Cell::new(opened.unsynced_from.is_some()),
                 running_trims: TaskTracker::default(),
+                unstored_trims: TaskTracker::default(),
                 hidden_prefix: Cell::default(),
                 hidden_segment_deletion: HiddenSegmentDeletion::default(),
                 tiering: Tiering::new(&files, shared_repairer, is_start_unknown),

@@ -25,6 +25,7 @@ use crate::condition::Operation;
 use crate::dir::manifest::ManifestBounds;
 use crate::error::{AppendError, TrimError};
 use crate::resources::MetadataWork;
+use crate::semaphore::SemaphorePermit;
 use crate::signal::Promise;
 use crate::tier::deletion_permit::DeletionReason;
 use crate::watermarks::Watermarks;
@@ -47,6 +48,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let flushed = (offset > self.watermarks().durable()).then(|| self.flush(Ack::Durable));
         let ((promise, done), partition) = (Promise::new(), self.clone());
         let running = self.inner.running_trims.begin_task();
+        let unstored = self.inner.unstored_trims.begin_task();
         self.inner.spawn(async move {
             let flushed = match flushed {
                 Some(flushed) => flushed.await,
@@ -54,7 +56,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             };
             promise.resolve(match flushed {
                 Ok(()) => {
-                    let trimmed = boxed(partition.store_start_and_free_space(offset));
+                    let trimmed = boxed(partition.store_start_and_free_space(offset, unstored));
                     partition.inner.shared.run_metadata_work(MetadataWork::ExactTrim, trimmed).await
                 }
                 Err(AppendError::Poisoned(fault)) => Err(TrimError::Poisoned(fault)),
@@ -67,11 +69,27 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         async move { done.await.unwrap_or(Err(TrimError::Closed)) }
     }
 
-    async fn store_start_and_free_space(&self, offset: u64) -> Result<Trimmed, TrimError> {
+    /// Whether a [`Partition::delete_before`] has yet to hide its messages or to fail.
+    pub fn has_unstored_trims(&self) -> bool {
+        !self.inner.unstored_trims.is_idle()
+    }
+
+    /// Completes when [`Partition::has_unstored_trims`] is false. The caller must start no further
+    /// trim meanwhile.
+    pub async fn finish_storing_trims(&self) {
+        self.inner.unstored_trims.wait_until_idle().await;
+    }
+
+    async fn store_start_and_free_space(
+        &self,
+        offset: u64,
+        unstored: SemaphorePermit,
+    ) -> Result<Trimmed, TrimError> {
         let inner = &self.inner;
         let dropped_segments = || inner.view.counters.partition_snapshot().dropped_segments;
         let dropped_before = dropped_segments();
         self.store_visible_start(offset).await?;
+        drop(unstored);
         inner.tiering.iter().for_each(|tiering| tiering.schedule_due_jobs());
         self.delete_hidden_segments().await?;
         inner.measure_hidden_prefix().await;

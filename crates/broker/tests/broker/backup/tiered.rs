@@ -152,6 +152,8 @@ fn a_backup_fills_the_holes_of_uploaded_segments_from_the_bucket_or_fails() {
         assert_eq!(fs::metadata(segment_path(&path(name), 52)).unwrap().len(), short);
     };
     assert_incomplete(&Config::new(path("short")), "no tier");
+    let error = back_up(&Config::new(path("middle")), &path("no file")).unwrap_err().to_string();
+    assert!(error.contains("it lacks offsets 52 to 103"), "{error}");
     fs::remove_dir_all(path("cold").join(incarnation.to_string())).unwrap();
     assert_incomplete(&tiered("short"), "no object");
 }

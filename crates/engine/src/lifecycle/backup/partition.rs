@@ -89,6 +89,7 @@ impl PartitionBackup<'_> {
             store: self.settings.tier.as_ref().map(|tier| &*tier.store),
             entry: self.entry,
             destination_dir: self.to,
+            store_error: self.store_error,
             lost_object: self.lost_object,
             is_cancelled,
             progress: self.progress,

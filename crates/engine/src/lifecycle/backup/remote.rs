@@ -15,7 +15,7 @@ use corelog_format::{
     BATCH_HEADER_LEN, BatchHeader, FileKind, IndexEntry, index_file_name, segment_file_name,
 };
 use corelog_io::IoOp;
-use corelog_io::store::{ObjectStore, WHOLE_OBJECT_BYTES_MAX, found};
+use corelog_io::store::{ObjectStore, StoreError, WHOLE_OBJECT_BYTES_MAX, found};
 use corelog_storage::Snapshot;
 use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
@@ -127,6 +127,8 @@ pub(super) struct PartitionDownload<'a> {
     pub(super) entry: &'a PartitionEntry,
     /// The partition's directory in the backup.
     pub(super) destination_dir: &'a Path,
+    /// Receives the error after which only evicted segments are still requested.
+    pub(super) store_error: &'a OnceCell<StoreError>,
     /// Receives the name of the first object that lacks messages.
     pub(super) lost_object: &'a OnceCell<String>,
     pub(super) is_cancelled: &'a dyn Fn() -> bool,
@@ -172,7 +174,19 @@ impl PartitionDownload<'_> {
                 continue;
             };
             let copy = self.destination_dir.join(segment_file_name(segment.base));
-            let mut object = self.download_log(segment, &copy)?;
+            // If the bucket cannot replace a local file, the rest of the backup is still saved.
+            let is_evicted = segment.base < evicted[0].end;
+            if !is_evicted && (self.store.is_none() || self.store_error.get().is_some()) {
+                continue;
+            }
+            let mut object = match self.download_log(segment, &copy) {
+                Err(BackupError::Store(error)) if !is_evicted => {
+                    self.store_error.get_or_init(|| error);
+                    fs::remove_file(&copy).map_err(to_io_error(IoOp::Remove, &copy))?;
+                    continue;
+                }
+                downloaded => downloaded?,
+            };
             if end < segment.end {
                 truncate_log(&copy, &mut object, segment.base..end)
                     .map_err(to_io_error(IoOp::Write, &copy))?;

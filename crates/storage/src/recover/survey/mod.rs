@@ -67,6 +67,8 @@ pub(super) struct DirSurvey {
     /// segments.
     pub(super) temporary_files: Vec<String>,
     pub(super) trimmed_files: Vec<String>,
+    /// Whether a trim has deleted every message, and was interrupted before it created the next file.
+    pub(super) has_only_trimmed_files: bool,
     pub(super) unrecognised_entries: Vec<OsString>,
     pub(super) dir_metadata: PartitionDirMetadata,
     /// Whether the local copy of the bucket's manifest exists, even if it is damaged.
@@ -132,6 +134,8 @@ impl DirSurvey {
                     first,
                     indexes,
                 );
+                survey.has_only_trimmed_files =
+                    survey.segment_first_offsets.is_empty() && !survey.trimmed_files.is_empty();
                 if let (Some(remote), Some(&last)) =
                     (&survey.dir_metadata.bucket_manifest_copy, survey.segment_first_offsets.last())
                     && manifest.bounds().durable_mark.segment < remote.end()

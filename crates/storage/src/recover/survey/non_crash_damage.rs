@@ -60,11 +60,12 @@ pub(super) async fn find_non_crash_damage<F: File>(
     // A crash explains these states only if an intent file shows that a truncation was in progress:
     // - Data in a later file, because a segment is durable before the next one is created. A
     //   truncation lowers the mark first, and may leave a hole before the files that remain.
-    // - A missing file, because a segment's file is durable before the mark moves to it.
+    // - A missing file, because a segment's file is durable before the mark moves to it. Only a trim
+    //   on a full disk moves it first, and removes the old file last.
     // - For an `enforce_fsync` topic, invalid bytes in a file of unaligned length, because the file
     //   gets its exact length only after all of its batches are durable.
     let needs_intent = walked.later_files.iter().any(|later| !later.is_zero_filled())
-        || file.is_none()
+        || (file.is_none() && !survey.has_only_trimmed_files)
         || (config.is_segment_length_evidence() && !is_aligned && stored > 0);
     Ok((needs_intent && !survey.has_truncate_or_copy_intent_file)
         .then_some(NonCrashDamage::InconsistentFiles))
