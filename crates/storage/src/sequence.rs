@@ -5,7 +5,9 @@
 //! failure.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
+
+use corelog_io::counted::Mutex;
 
 use crate::error::AppendError;
 

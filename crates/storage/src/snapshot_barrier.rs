@@ -6,10 +6,11 @@
 //! request that had been acknowledged by then, on any shard.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, PoisonError, Weak};
 
 use corelog_format::OffsetEntry;
 use corelog_format::tier::RemoteManifest;
+use corelog_io::counted::Mutex;
 
 /// The barrier that the shards of an engine share.
 #[derive(Debug, Default)]

@@ -118,10 +118,8 @@ impl<'a> PartitionChecker<'a> {
             |damage: &OpenDamage| self.must_be_read_only && *damage == OpenDamage::Journal;
         match open_result {
             PartitionOpenResult::Failed(error) => return self.check_open_failure(client, error),
-            PartitionOpenResult::NotClean(report)
-                if report.created && !self.allowed_damage.may_restart_empty =>
-            {
-                return Err(format!("it restarted empty although its files exist: {report:?}"));
+            PartitionOpenResult::NotClean(report) if report.created => {
+                return Err(format!("it restarted empty: {report:?}"));
             }
             PartitionOpenResult::NotClean(report)
                 if self.allowed_damage.leaves_log_intact()
@@ -280,11 +278,6 @@ impl<'a> PartitionChecker<'a> {
                     true => continue,
                     false => return Err(format!("offset {base} is intact but was skipped")),
                 }
-            }
-            if report.is_some_and(|report| report.created) && self.allowed_damage.may_restart_empty
-            {
-                truncated.insert(base);
-                continue;
             }
             let may_truncate = number
                 .zip(self.allowed_damage.may_truncate_from_batch)

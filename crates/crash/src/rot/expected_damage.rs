@@ -16,9 +16,6 @@ pub(super) struct ExpectedDamage {
     pub(super) may_truncate_from_batch: Option<usize>,
     /// The partition may fail to open with an error, because the fault needs manual repair.
     pub(super) may_fail_to_open: bool,
-    /// All of the partition's files are gone, so it may be recreated empty. The startup must report
-    /// that.
-    pub(super) may_restart_empty: bool,
     /// Files are misplaced, so the engine may have to scan the whole log, and may report errors
     /// even if it serves every batch in the end.
     pub(super) may_report_errors: bool,

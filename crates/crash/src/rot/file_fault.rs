@@ -380,7 +380,7 @@ impl FileFault {
         match (self.kind, self.target) {
             (Missing, TargetFile::PartitionDir) => {
                 expect.damaged_batch_indexes = (0..owner.batches.len()).collect();
-                expect.may_restart_empty = true;
+                expect.may_fail_to_open = true;
             }
             (
                 SwappedAcrossPartitions | CopiedFromOtherPartition,

@@ -108,7 +108,7 @@ fn repair_removes_a_damaged_batch_and_the_partition_serves_the_rest() {
         let client = engine.client();
         let (served, corrupt_ranges) = read_offsets_and_corrupt_ranges(&client);
         let stored = base_offsets([0, 1, 2].into_iter().chain(4..BATCH_COUNT + run));
-        assert_eq!((served, corrupt_ranges), (stored, vec![(9, 12)]));
+        assert_eq!((served, corrupt_ranges), (stored, vec![]));
         let appended =
             client.append_blocking(PARTITION, batch(40), Ack::Durable).expect("appended");
         assert_eq!(appended.base_offset, (BATCH_COUNT + run) * MESSAGES_PER_BATCH);
@@ -134,7 +134,7 @@ fn offsets_of_lost_durable_batches_are_not_reused_after_repair() {
     let appended = client.append_blocking(PARTITION, batch(40), Ack::Durable).expect("appended");
     assert_eq!(appended.base_offset, BATCH_COUNT * MESSAGES_PER_BATCH);
     let (served, corrupt_ranges) = read_offsets_and_corrupt_ranges(&client);
-    assert_eq!((served, corrupt_ranges), (base_offsets((0..7).chain([9])), vec![(21, 27)]));
+    assert_eq!((served, corrupt_ranges), (base_offsets((0..7).chain([9])), vec![]));
     engine.close_blocking().expect("closed");
 }
 

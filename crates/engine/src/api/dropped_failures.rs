@@ -2,9 +2,10 @@
 //! result was dropped, or it had been returned before the write.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 
 use corelog_format::Identifier;
+use corelog_io::counted::Mutex;
 use corelog_shard::PartitionId;
 
 use crate::catalog::{CatalogModel, Resolved};

@@ -5,11 +5,12 @@ use std::collections::HashMap;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use corelog_format::Identifier;
+use corelog_io::counted::Mutex;
 use corelog_shard::{AppendError, Call, ControlError, OffsetError, PartitionId, Unavailable};
 use futures_timer::Delay;
 

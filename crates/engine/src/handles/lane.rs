@@ -11,9 +11,10 @@
 //! handle share their lane.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId};
 
+use corelog_io::counted::Mutex;
 use corelog_storage::{Run, Sequence};
 
 use crate::api::dropped_failures::{AppendTarget, DroppedFailures};

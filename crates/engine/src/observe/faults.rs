@@ -1,9 +1,10 @@
 //! Passes the faults that shards report to the thread that reopens partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use corelog_io::counted::Mutex;
 use corelog_shard::{PartitionId, ShardNotice};
 use corelog_storage::{Notice, OpenReport};
 

@@ -45,7 +45,6 @@ fn a_new_consumer_holds_retention_in_its_own_partition_until_it_commits() {
     let engine = builder(&dir, 1).open().unwrap();
     let [own, other] = open_jobs(&engine);
     let other_start = start(&other);
-    futures_lite::future::block_on(engine.client().reopen_partition(own.id().unwrap())).unwrap();
     [&own, &other].into_iter().for_each(append_backlog);
     assert_eq!((start(&own), start(&other)), (0, other_start));
     let worker = own.consumer("worker").wait().unwrap();

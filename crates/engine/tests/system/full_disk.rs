@@ -192,7 +192,9 @@ fn operations_that_free_space_work_on_a_completely_full_disk() {
             take_all();
         };
         take_all();
-        client.store_offset(PARTITION, consumer, 20, Ack::Durable).wait().unwrap();
+        for key in [consumer, group] {
+            client.store_offset(PARTITION, key, 20, Ack::Durable).wait().unwrap();
+        }
         delete_segment();
         client.store_offset(PARTITION, group, 40, Ack::Durable).wait().unwrap();
         client.delete_offset(PARTITION, consumer, Ack::Durable).wait().unwrap();

@@ -345,7 +345,7 @@ fn a_tail_truncated_by_recovery_is_listed_as_a_loss_until_the_operator_accepts_i
     for first in ["--losses --full", "--backup backup"] {
         fixture.start_broker("data", "").send_messages(2..6);
         fs::write(&manifest, &earlier_mark).unwrap();
-        corrupt_message(&segment_path(&fixture, 0), 2);
+        (2..6).for_each(|nth| corrupt_message(&segment_path(&fixture, 0), nth));
         match first {
             "--losses --full" => assert_command_result(&fixture, "data", first, 1, ": truncated"),
             _ => assert_command_result(&fixture, "data", first, 0, "tail_altered"),
@@ -377,7 +377,7 @@ fn the_hand_over_command_fails_until_the_loss_of_a_truncated_tail_is_accepted() 
     let earlier_mark = fs::read(&manifest).unwrap();
     fixture.start_broker("data", "").send_messages(2..6);
     fs::write(&manifest, &earlier_mark).unwrap();
-    corrupt_message(&segment_path(&fixture, 0), 2);
+    (2..6).for_each(|nth| corrupt_message(&segment_path(&fixture, 0), nth));
     fixture.bucket_url = fixture.path("cold").display().to_string();
     // The first `--hand-over` runs recovery, which truncates the tail. The second must still fail,
     // because the loss has not been accepted.

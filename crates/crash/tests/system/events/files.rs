@@ -123,7 +123,7 @@ fn damage_found_at_startup_and_by_a_poll_is_logged() {
 /// An intact batch with a plausible offset follows a torn one, as if two writes were in flight when
 /// the power failed and only the later one completed.
 #[test]
-fn intact_batches_after_a_torn_one_are_quarantined_and_logged() {
+fn an_altered_tail_and_intact_batches_after_a_torn_one_are_quarantined_and_logged() {
     let dir = temp_dir();
     let written = |name: &str, batches: usize| {
         let data = dir.path().join(name);
@@ -134,25 +134,24 @@ fn intact_batches_after_a_torn_one_are_quarantined_and_logged() {
         engine.close_blocking().expect("nothing is wrong");
         data
     };
-    let (data, other) = (written("data", 2), written("other", 5));
-    let bytes = fs::read(segment_path(&other, 0)).expect("it is there");
-    // Take the other log's fifth batch, and add zero padding as in a segment that was still being
-    // written.
-    let last = &[&bytes[bytes.len() / 5 * 4..], &[0; 512]].concat();
-    let mut file =
-        OpenOptions::new().append(true).open(segment_path(&data, 0)).expect("it is there");
-    let torn = [0x55; 5_000];
-    file.write_all(&torn).and_then(|()| file.write_all(last)).expect("it can be written");
+    let other = fs::read(segment_path(&written("other", 5), 0)).expect("it is there");
+    // The other log's fifth batch is an intact one after a write that was lost.
+    let torn = [&[0; 5_000], &other[other.len() / 5 * 4..]].concat();
+    for (event, tail) in [("quarantined", torn), ("tail_altered", vec![0x55; 5_000])] {
+        let data = written(event, 2);
+        let mut file =
+            OpenOptions::new().append(true).open(segment_path(&data, 0)).expect("it is there");
+        // A segment that is still being written ends in zeros.
+        file.write_all(&[&tail[..], &[0; 512]].concat()).expect("it can be written");
 
-    let engine = builder(&data).open().expect("the engine opens");
-    let altered = await_event(&data, "tail_altered");
-    assert!(fs::read(&altered.fields["path"]).expect("the copy is there").starts_with(&torn));
-    let kept = await_event(&data, "quarantined");
-    assert!(fs::metadata(&kept.fields["path"]).expect("the copy is there").len() > 5_000);
-    let recovered = await_event(&data, "partition_recovered");
-    assert_eq!(recovered.numeric_field("cut_bytes"), (torn.len() + last.len()) as u64);
-    assert_matches_open_report(&recovered, &engine);
-    engine.close_blocking().expect("nothing is wrong");
+        let engine = builder(&data).open().expect("the engine opens");
+        let copy = fs::read(&await_event(&data, event).fields["path"]).expect("the copy is there");
+        assert!(copy.starts_with(&tail), "{event}");
+        let recovered = await_event(&data, "partition_recovered");
+        assert_eq!(recovered.numeric_field("cut_bytes"), tail.len() as u64 + 512);
+        assert_matches_open_report(&recovered, &engine);
+        engine.close_blocking().expect("nothing is wrong");
+    }
 }
 
 #[test]

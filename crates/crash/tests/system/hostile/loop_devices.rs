@@ -82,10 +82,12 @@ fn check_file_system_shutdown(kind: &str, mib: u64) {
     outcome.unwrap_or_else(|stalled| panic!("{kind}: {stalled}"));
     let RunningEngine { engine, traffic, counters } = running;
     for (id, counters) in &counters {
-        // The first failure is on one of the partition's files, or in the sync of its directory.
+        // The first failure is on the journal or one of the partition's files, or in the sync of its directory.
         let partition_path = |end| format!("topics/{}/partitions/{}{end}", id.topic, id.partition);
         let names_it = |text: &String| {
-            text.contains(&partition_path('/')) || text.contains(&partition_path(':'))
+            [partition_path('/'), partition_path(':'), ".journal".into()]
+                .iter()
+                .any(|it| text.contains(it))
         };
         let messages = counters.error_messages();
         assert!(messages.iter().any(names_it), "{id}: {messages:?}");

@@ -353,9 +353,10 @@ fn hung_manifests_delay_neither_a_durable_offset_nor_for_ever_the_marks_of_other
         let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on("manifest").for_ever());
         platform.clock().sleep(Duration::from_secs(2)).await;
         logs[8].store_offset(consumer(1), 0, Ack::Durable).await.unwrap();
-        assert_eq!(sim.disk().hits(stall), 8);
-        platform.clock().sleep(Duration::from_secs(5)).await;
-        assert_eq!(sim.disk().hits(stall), 9);
+        for hung in [4, 8, 9] {
+            assert_eq!(sim.disk().hits(stall), hung);
+            platform.clock().sleep(Duration::from_secs(5)).await;
+        }
     });
 }
 
@@ -373,7 +374,7 @@ fn many_partitions_store_their_marks_and_offsets_with_few_descriptors() {
         }
         let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).for_ever());
         platform.clock().sleep(Duration::from_secs(3)).await;
-        assert_eq!(sim.disk().open_files(), 2 + 8);
+        assert_eq!(sim.disk().open_files(), 2 + 4);
         sim.disk().lift(stall);
         platform.clock().sleep(Duration::from_secs(3)).await;
     });

@@ -53,7 +53,7 @@ fn stored_offsets_persist_and_are_separate_for_consumers_and_groups() {
 #[test]
 fn a_consumer_name_is_hashed_to_its_key() {
     let name = Identifier::String(Name::new("my-consumer").unwrap());
-    assert_eq!(ConsumerKey::consumer(name), consumer(2_115_191_887));
+    assert_eq!(ConsumerKey::consumer(name).without_name(), consumer(2_115_191_887));
     assert_eq!(ConsumerKey::consumer(Identifier::Numeric(7)), consumer(7));
     assert_ne!(ConsumerKey::consumer(Identifier::Numeric(7)), ConsumerKey::group(7));
 }

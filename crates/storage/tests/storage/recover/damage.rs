@@ -62,17 +62,17 @@ fn lost_pages_or_sectors_in_the_last_batch_count_as_a_torn_tail() {
 fn recovery_keeps_only_the_intact_prefix_of_in_flight_writes() {
     // Three batches of equal length follow a good one. Each is present, absent or half written, as
     // a write queue may leave it. A discarded batch must not reappear after a new batch of the same
-    // length.
+    // length. A device writes whole sectors, so a missed one is blank to its end.
     for set in 0..27_u64 {
         let states = [set % 3, set / 3 % 3, set / 9];
         let sim = Sim::new(set);
-        let model = append_batches_and_kill(&sim, LogConfig::default(), &[40, 100, 100, 100]);
+        let model = append_batches_and_kill(&sim, LogConfig::default(), &[40, 1500, 1500, 1500]);
         let starts = batch_positions(&model);
         for (i, state) in states.iter().enumerate() {
-            let (start, end) = (starts[i + 1], starts[i + 2]);
+            let (start, end) = (starts[i + 1], starts[i + 2] / 512 * 512);
             match state {
                 0 => sim.disk().zero(log_file(0), start..end).unwrap(),
-                1 => sim.disk().zero(log_file(0), start + 200..end).unwrap(),
+                1 => sim.disk().zero(log_file(0), end - 512..end).unwrap(),
                 _ => {}
             }
         }

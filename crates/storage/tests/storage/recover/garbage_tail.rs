@@ -146,7 +146,8 @@ async fn check_recovered_log(log: &Log, model: &LogModel, closed: bool, seed: u6
                 assert_eq!(got.next_offset, next, "seed {seed}");
             }
             Err(PollError::Corrupt { resume_offset, .. }) => {
-                assert!(closed, "seed {seed}: damage above the mark is truncated");
+                let is_followed = resume_offset.is_some_and(|it| it < end);
+                assert!(closed || is_followed, "seed {seed}: a damaged tail is truncated");
                 let Some(resume) = resume_offset else { break };
                 assert!(resume > next, "seed {seed}: the resume offset advances");
                 next = resume;

@@ -62,12 +62,9 @@ fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
             }
             let damaged = sim.disk().contents(log_file(1)).unwrap();
             let intact = sim.disk().contents(log_file(0)).unwrap();
-            // Damage above the mark is truncated, and the batches after it are quarantined. Damage
-            // below the mark stays in the file, and polls skip it.
-            let mut expected = vec![0];
-            if previous_run != PreviousShutdown::Killed {
-                expected.extend(2..model.end_offset());
-            }
+            // A damaged last batch above the mark is truncated. Other damage stays in the file, and
+            // polls skip it.
+            let mut expected = Vec::from_iter([0].into_iter().chain(2..model.end_offset()));
             let least =
                 if previous_run == PreviousShutdown::Closed { model.end_offset() } else { 1 };
             for round in 0..3 {
@@ -78,20 +75,19 @@ fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
                         let is_expected_damage = |d: &OpenDamage| {
                             matches!(d, OpenDamage::Corrupt { segment: 1, position: 0, .. })
                         };
-                        let is_truncated = previous_run == PreviousShutdown::Killed;
+                        let is_truncated =
+                            previous_run == PreviousShutdown::Killed && sizes.len() == 2;
                         assert_eq!(
                             report.damage.iter().any(is_expected_damage),
                             !is_truncated,
                             "{context}"
                         );
-                        // Recovery quarantines the whole batches that it truncates. It also
-                        // quarantines a file without any valid batch if the next segment needs that
-                        // file's name.
+                        // Recovery quarantines a file without any valid batch if the next segment
+                        // needs that file's name.
                         let moved =
                             previous_run == PreviousShutdown::ManifestLost && sizes.len() == 2;
                         assert_eq!(report.cut_bytes > 0, is_truncated || moved, "{context}");
-                        let is_quarantined = moved || is_truncated && sizes.len() > 2;
-                        assert_eq!(report.quarantined.is_empty(), !is_quarantined, "{context}");
+                        assert_eq!(report.quarantined.is_empty(), !moved, "{context}");
                     }
                     let next =
                         append_and_flush(&log, &batch(90 + round, &[40]), Ack::Durable).await;
