@@ -79,6 +79,11 @@ impl CheckpointState {
         self.stored_mark.get()
     }
 
+    /// The durable mark to commit with a trim, if the log is durable up to `durable_end`.
+    pub(super) fn mark_to_commit(&self, stored: Mark, durable_end: Mark) -> Mark {
+        if self.is_durable_mark_frozen { stored } else { durable_end }
+    }
+
     /// Returns the flag that records whether an immediate checkpoint or a timed checkpoint is
     /// scheduled. One of each kind is enough.
     fn checkpoint_scheduled_flag(&self, is_immediate: bool) -> &Cell<bool> {

@@ -3,6 +3,7 @@
 //!
 //! If the disk is too full for the roll's new file, the active file is emptied first. The manifest
 //! then already names the next segment, and after a crash recovery removes the old file and creates it.
+//! A partition that a full disk has left read-only cannot roll, so it leaves that step to its reopen.
 //!
 //! A retention pass ignores these segments, and an idle log does not roll. So whatever prevents the
 //! deletion, such as a backup, an I/O error or a refused permit, it is retried for as long as such a
@@ -22,6 +23,7 @@ use super::{Inner, Partition};
 use crate::batch::Answer;
 use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
 use crate::error::TrimError;
+use crate::recover::OpenReport;
 use crate::tier::deletion_permit::DeletionReason;
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -52,11 +54,32 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub(super) async fn delete_hidden_segments(&self) -> Result<(), TrimError> {
         // The sealed segments go first, because a roll needs space.
         let mut result = self.trim_to_visible_start().await;
-        if result.is_ok() && self.roll_if_all_hidden().await {
+        if self.inner.files.is_trimmable_despite_fault.get() {
+            let end = self.inner.appender.borrow().durable_end();
+            // After an error the reopen completes the deletion.
+            if result.is_ok() && end.position > 0 {
+                let _ = boxed(self.inner.empty_active_file_if_hidden(end)).await;
+            }
+        } else if result.is_ok() && self.roll_if_all_hidden().await {
             result = self.trim_to_visible_start().await;
         }
         self.delete_hidden_segments_in_background();
         result
+    }
+
+    /// Lets a partition that has just been opened read-only be trimmed, if the disk is merely full: its
+    /// segments are intact and durable, and the stored mark is in the last one.
+    pub(super) fn allow_trims_if_only_space_is_lacking(&self, report: &OpenReport) {
+        let inner = &self.inner;
+        let last_segment = inner.appender.borrow().durable_end().segment;
+        inner.files.is_trimmable_despite_fault.set(
+            self.fault().is_some_and(|fault| fault.error.is_full())
+                && report.damage.is_empty()
+                && !inner.is_durable_end_unknown.get()
+                && inner.files.checkpoints.stored_mark().segment == last_segment
+                && inner.tiering.is_none()
+                && !inner.shared.has_replicas(),
+        );
     }
 
     /// Fails only if files could not be removed, which no later trim retries.
@@ -179,7 +202,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    /// Frees the space of the active segment, which was sealed at `end`, if a stored trim has deleted
+    /// Frees the space of the active segment, which ends at `end`, if a stored trim has deleted
     /// all of its messages. After `true` or an error, nothing more may be stored in that segment.
     pub(super) async fn empty_active_file_if_hidden(&self, end: Mark) -> Result<bool, IoError> {
         let Some(mut lock) = self.files.checkpoints.lock_manifest().await else { return Ok(false) };

@@ -235,19 +235,18 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         {
             return boxed(Self::open_lost(shared, location, config)).await;
         }
-        if let Some(journal) = journal {
-            return boxed(Self::recover_and_replay(shared, journal, location, config, synced))
-                .await;
-        }
-        let (opened, mut report) = boxed(recover(&shared, &location, &config, &[], synced)).await?;
-        let partition = boxed(Self::finish_opening(
-            shared,
-            location,
-            config,
-            StateAfterRecovery::new(opened),
-            &mut report,
-        ))
-        .await;
+        let (partition, report) = if let Some(journal) = journal {
+            boxed(Self::recover_and_replay(shared, journal, location, config, synced)).await?
+        } else {
+            let (opened, mut report) =
+                boxed(recover(&shared, &location, &config, &[], synced)).await?;
+            let state = StateAfterRecovery::new(opened);
+            (
+                boxed(Self::finish_opening(shared, location, config, state, &mut report)).await,
+                report,
+            )
+        };
+        partition.allow_trims_if_only_space_is_lacking(&report);
         Ok((partition, report))
     }
 
@@ -402,6 +401,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 accepted_losses: AcceptedLosses::new(opened.dir_metadata.accepted_losses),
                 history_forks: RefCell::new(opened.dir_metadata.forks),
                 awaits_consumer_offset_restore: Cell::new(false),
+                is_trimmable_despite_fault: Cell::new(false),
                 snapshot_pin: RefCell::default(),
                 segment_replacement_count: Cell::new(0),
                 segments_with_reindex_attempt: RefCell::default(),

@@ -130,8 +130,9 @@ async fn trim<P: Platform, A: Answer>(
             inner.view.segments.borrow().first_offsets().take_while(|s| *s < first).collect();
         let _ = inner.files.dir.remove_segments(&early).await;
     }
-    let bounds =
-        ManifestBounds { durable_mark: durable, ..manifest.bounds() }.with_start_offset(first);
+    let durable_mark =
+        inner.files.checkpoints.mark_to_commit(manifest.bounds().durable_mark, durable);
+    let bounds = ManifestBounds { durable_mark, ..manifest.bounds() }.with_start_offset(first);
     inner.files.commit_bounds(manifest, bounds).await.map_err(TrimError::Manifest)?;
     inner.update_appender(|appender| appender.on_trimmed(first));
     let before = inner.segment_count();

@@ -116,7 +116,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             return Err(TrimError::BeyondEnd { offset, end });
         }
         // A recovery that cannot write takes the durable end from the mark, so it must not lag.
-        let durable_mark = inner.appender.borrow().durable_end();
+        let durable_end = inner.appender.borrow().durable_end();
+        let durable_mark = inner.files.checkpoints.mark_to_commit(bounds.durable_mark, durable_end);
         let bounds = ManifestBounds { visible_start_offset: offset, durable_mark, ..bounds };
         if !canary::is_active(Canary::UnstoredStart) {
             inner.files.commit_bounds(manifest, bounds).await.map_err(TrimError::Manifest)?;

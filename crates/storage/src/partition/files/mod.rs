@@ -20,7 +20,7 @@ use corelog_io::{IoError, Platform, Spawn};
 use self::snapshot_pins::SnapshotPins;
 use super::checkpoint::CheckpointState;
 use super::control::PartitionControl;
-use crate::condition::Operation;
+use crate::condition::{Condition, Operation};
 use crate::dir::PartitionDir;
 use crate::read::{AcceptedLosses, LogView};
 use crate::tier::deletion_permit::{
@@ -46,6 +46,8 @@ pub(super) struct LogFiles<P: Platform> {
     pub(super) history_forks: RefCell<Vec<Fork>>,
     /// The consumer offsets are lost, and have yet to be restored from the bucket.
     pub(super) awaits_consumer_offset_restore: Cell<bool>,
+    /// The partition was opened read-only for lack of space alone, so a trim may free some.
+    pub(super) is_trimmable_despite_fault: Cell<bool>,
     /// The snapshots that need the files, which prevents their deletion.
     pub(super) snapshot_pin: RefCell<SnapshotPins>,
     /// How many files and objects have been replaced. A read restarts if this changes while it
@@ -154,8 +156,14 @@ impl<P: Platform> LogFiles<P> {
         reason: DeletionReason,
     ) -> Result<DeletionPermit, DeletionDenial> {
         let ownership = self.shared.bucket_ownership();
+        let conditions = match reason {
+            DeletionReason::TrimRequested { .. } if self.is_trimmable_despite_fault.get() => {
+                self.status.conditions().without(Condition::Poisoned)
+            }
+            _ => self.status.conditions(),
+        };
         let evidence = DeletionContext {
-            partition_conditions: self.status.conditions(),
+            partition_conditions: conditions,
             awaits_consumer_offset_restore: self.awaits_consumer_offset_restore.get(),
             is_disk_full: self
                 .shared

@@ -206,3 +206,34 @@ fn a_failure_to_store_the_mark_blocks_neither_opening_nor_appends() {
         });
     }
 }
+
+#[test]
+fn a_log_that_a_full_disk_has_left_read_only_frees_its_space_by_a_trim() {
+    for is_cut in [false, true] {
+        let (sim, _, starts) = fill_log_and_kill_process();
+        // The last batch follows a torn one, and there is no space to quarantine it.
+        sim.disk().zero(log_file(0), starts[2]..starts[3] - 1024).unwrap();
+        sim.disk().set_capacity(sim.disk().used());
+        let check_writable = async |(log, report): (Log, corelog_storage::OpenReport)| {
+            assert!(report.damage.is_empty() && report.altered.is_none(), "{report:?}");
+            assert_eq!(append_and_flush(&log, &batch(3, &[9]), Ack::Durable).await.base_offset, 2);
+            assert_eq!(log.watermarks().start(), 2);
+        };
+        sim.run(async {
+            let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
+            assert!(report.read_only, "{report:?}");
+            assert_eq!(log.delete_before(1).await.unwrap().start, 1);
+            assert_eq!(poll(&log, From::Offset(0), 9, 1 << 20).await.unwrap().message_count, 1);
+            assert_eq!(log.delete_before(2).await.unwrap().start, 2);
+            if !is_cut {
+                check_writable(log.reopen().await.unwrap()).await;
+            }
+        });
+        if is_cut {
+            sim.disk().power_cut(1);
+            sim.run(async {
+                check_writable(try_open(sim.platform(), LogConfig::default()).await.unwrap()).await;
+            });
+        }
+    }
+}
