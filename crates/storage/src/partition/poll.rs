@@ -59,12 +59,19 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     async fn poll_for_reader_kind(&self, reader: ReaderKind, query: PollQuery) -> PollResult<P> {
         let counters = &self.inner.view.counters;
         counters.add(|c| &c.polls, 1);
-        let polled = match query.max_wait.is_zero() || query.max_messages == 0 {
-            true => self.inner.poll_once(reader, query).await,
-            false => boxed(self.inner.long_poll(reader, query)).await,
+        let polled = loop {
+            let was_healthy = self.inner.appender.borrow().fault().is_none();
+            let polled = match query.max_wait.is_zero() || query.max_messages == 0 {
+                true => self.inner.poll_once(reader, query).await,
+                false => boxed(self.inner.long_poll(reader, query)).await,
+            };
+            match polled.and_then(|polled| self.commit_offset_and_update_counters(query, polled)) {
+                // A fault during the poll has withdrawn the unwritten messages that it has read.
+                Err(PollError::Commit(OffsetError::OutOfRange { .. }))
+                    if was_healthy && self.fault().is_some() => {}
+                polled => break polled,
+            }
         };
-        let polled =
-            polled.and_then(|polled| self.commit_offset_and_update_counters(query, polled));
         match &polled {
             Ok(_) | Err(PollError::Fetching | PollError::BatchTooLong(_)) => {}
             Err(_) => counters.add(|c| &c.poll_errors, 1),
