@@ -133,7 +133,7 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
 #[test]
 fn a_backup_under_load_shows_all_partitions_at_one_instant() {
     let dir = temp_dir();
-    let launcher = broker_launcher(&dir.path().join("data")).env(PASSWORD_VARIABLE, PASSWORD);
+    let launcher = broker_launcher(dir.path().join("data")).env(PASSWORD_VARIABLE, PASSWORD);
     let (_program, mut client) = start_and_log_in(launcher);
     create_test_topic(&mut client, 100, &[]);
     let is_done = AtomicBool::new(false);

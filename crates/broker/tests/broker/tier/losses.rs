@@ -338,6 +338,21 @@ fn after_a_partitions_loss_is_accepted_sends_resume_only_if_the_same_bucket_is_c
 }
 
 #[test]
+fn sends_after_an_altered_one_above_the_mark_keep_their_offsets() {
+    let fixture = untiered_fixture_with_messages("16MiB", 2);
+    let manifest = fixture.path(PARTITION_DIR).join("manifest");
+    let earlier_mark = fs::read(&manifest).unwrap();
+    fixture.start_broker("data", "").send_messages(2..6);
+    fs::write(&manifest, &earlier_mark).unwrap();
+    corrupt_message(&segment_path(&fixture, 0), 3);
+    let mut broker = fixture.start_broker("data", "");
+    assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![0, 1, 2], 4011));
+    broker.send_messages(6..7);
+    assert_command_result(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0:3-3.");
+    assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![0, 1, 2, 4, 5, 6], 0));
+}
+
+#[test]
 fn a_tail_truncated_by_recovery_is_listed_as_a_loss_until_the_operator_accepts_it() {
     let fixture = untiered_fixture_with_messages("16MiB", 2);
     let manifest = fixture.path(PARTITION_DIR).join("manifest");
