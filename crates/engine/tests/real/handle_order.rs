@@ -117,7 +117,7 @@ fn a_flush_or_else_the_close_reports_a_failed_append_whose_result_was_dropped() 
 fn a_reader_that_is_overtaken_reports_where_to_resume() {
     let (engine, orders) = open_orders("order_overtaken");
     let append_large = || orders.append_all(vec![vec![7; 600_000]; 2]).wait().unwrap();
-    (0..5).for_each(|_| drop(append_large()));
+    (0..5).for_each(|_| _ = append_large());
     let (mut begun, mut waiting, whole) = (orders.read(..), orders.read(3..6), orders.read(..));
     let mut tail = engine.client().tail_blocking(orders.id().unwrap(), corelog::Poll::first());
     assert_eq!(begun.next().unwrap().unwrap().offset(), 0);

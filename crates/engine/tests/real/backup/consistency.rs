@@ -15,8 +15,9 @@ use crate::support::*;
 /// More partitions than a backup flushes at once.
 const PARTITIONS: u32 = 100;
 const GROUP: ConsumerKey = ConsumerKey::group(0);
-const BUILDERS: [(&str, fn(&Path, usize) -> EngineBuilder); 2] =
-    [("segments", builder), ("journal", journaled_builder)];
+type MakeBuilder = fn(&Path, usize) -> EngineBuilder;
+
+const BUILDERS: [(&str, MakeBuilder); 2] = [("segments", builder), ("journal", journaled_builder)];
 
 fn create_partitions(client: &Client) {
     create_topic(client, TopicConfig { partitions: PARTITIONS, ..small_segments_config() });
