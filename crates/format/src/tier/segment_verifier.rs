@@ -303,9 +303,19 @@ impl Walk {
         let header = BatchHeader::parse_any(window).ok();
         if let Some(header) = header.filter(|header| header.base_offset == offset)
             && let Some(end) = header.end_offset()
-            && self.is_batch_boundary(window, header.batch_length as usize, end)?
         {
-            return Ok((header.batch_length as usize, Some(end)));
+            let len = header.batch_length as usize;
+            if self.is_batch_boundary(window, len, end)? {
+                return Ok((len, Some(end)));
+            }
+            // A run also reaches the end offset if the data ends inside its last batch. Only the
+            // header is skipped, so that a later run can still replace this one.
+            if self.unconfirmed_batches_after_damage.is_some()
+                && end == self.unreported_offsets.end
+                && len > self.clamp_to_remaining(len)
+            {
+                return Ok((BATCH_HEADER_LEN, Some(end)));
+            }
         }
         // The batch may be intact and merely have an unexpected offset. In that case skip no bytes,
         // so that the search for the next header considers this batch too.
