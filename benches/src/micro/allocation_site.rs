@@ -38,7 +38,9 @@ fn allocation_site_from_backtrace(text: &str) -> Option<Blamed> {
         let (path, _column) = path.rsplit_once(':')?;
         Some(Blamed { owner, place: path.to_owned() })
     });
-    let mut blamed = owned.next()?;
+    // `boxed` allocates for its caller.
+    let mut blamed =
+        owned.find(|it| it.owner != "corelog-io" || !it.place.starts_with("task.rs:"))?;
     if !blamed.is_ours()
         && let Some(below) = owned.find(Blamed::is_ours)
     {
