@@ -17,10 +17,10 @@ static ALLOCATOR: BenchAlloc = BenchAlloc;
 /// The number of appends in one measurement window, during which allocations are traced.
 const APPENDS_PER_TRACE_WINDOW: u32 = 100;
 
-/// The maximum number of windows that are traced in search of one without allocations. A list whose
+/// The number of windows that are traced, of which one must have no allocations. A list whose
 /// length depends on the device's latency may occasionally grow even after the warm-up, whereas a
 /// per-append allocation appears in every window.
-const TRACE_WINDOWS_MAX: u32 = 12;
+const TRACE_WINDOWS: u32 = 12;
 
 /// The source files of timer-driven tasks. On a slow machine these tasks run in every window, so
 /// their allocations count only if there is at least one per append.
@@ -117,16 +117,19 @@ fn append(
     Ok(())
 }
 
-/// Makes `count` appends, and returns the number of allocations on the shard's thread per Corelog
-/// call site.
-fn count_corelog_allocations(
+/// Makes `count` appends, and returns the backtraces of the allocations on the shard's thread.
+fn trace_appends(
     engine: &OneShard,
     interrupt: &Interrupt,
     case: (u32, &AppendCase),
     count: u32,
-) -> Result<BTreeMap<Blamed, u32>, Failed> {
+) -> Result<Vec<Backtrace>, Failed> {
     append(engine, interrupt, case, count, true)?;
-    let traces = engine.on_shard(|_| async { Ok(traced(false)) })?;
+    engine.on_shard(|_| async { Ok(traced(false)) })
+}
+
+/// Returns the number of allocations per Corelog call site in a window of `count` appends.
+fn count_corelog_allocations(traces: &[Backtrace], count: u32) -> BTreeMap<Blamed, u32> {
     let (periodic, rest): (Vec<_>, Vec<_>) = traces.iter().partition(|trace| {
         let frames = trace.to_string();
         PERIODIC_TASK_SOURCE_FILES.iter().any(|file| frames.contains(*file))
@@ -134,7 +137,7 @@ fn count_corelog_allocations(
     let mut ours = count_by_call_site(&periodic);
     ours.retain(|_, allocations| *allocations >= count);
     ours.extend(count_by_call_site(&rest));
-    Ok(ours)
+    ours
 }
 
 /// Counts these allocations per call site in Corelog's code.
@@ -162,13 +165,18 @@ fn appends_in_steady_state_do_not_allocate_in_corelog_code() -> Result<(), Faile
         let config = TopicConfig { enforce_fsync: *enforce_fsync, ..TopicConfig::default() };
         engine.topic(topic, config)?;
         append(&engine, &interrupt, case, *warm_up_appends, false)?;
+        // Resolving backtraces takes seconds, so it follows the last window. After a pause the engine
+        // is not in steady state: its journal has been drained, and its idle threads have ended.
+        let windows = (0..TRACE_WINDOWS)
+            .map(|_| trace_appends(&engine, &interrupt, case, APPENDS_PER_TRACE_WINDOW))
+            .collect::<Result<Vec<_>, _>>()?;
         // With no appends, this counts only the allocations for submitting a task to the shard. It
         // also proves that attributing allocations to call sites works.
-        let overhead = count_corelog_allocations(&engine, &interrupt, case, 0)?;
+        let overhead = count_corelog_allocations(&trace_appends(&engine, &interrupt, case, 0)?, 0);
         assert!(!overhead.is_empty(), "{description}: no call site was identified");
         let mut found = BTreeMap::new();
-        for _ in 0..TRACE_WINDOWS_MAX {
-            found = count_corelog_allocations(&engine, &interrupt, case, APPENDS_PER_TRACE_WINDOW)?;
+        for traces in &windows {
+            found = count_corelog_allocations(traces, APPENDS_PER_TRACE_WINDOW);
             found.retain(|call_site, count| *count > overhead.get(call_site).copied().unwrap_or(0));
             if found.is_empty() {
                 break;
