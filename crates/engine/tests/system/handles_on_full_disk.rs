@@ -37,7 +37,8 @@ fn the_log_holds_a_prefix_of_the_appends_that_were_in_flight() {
     let (disk, _mounted) = mount("prefix_of_appends");
     fs::write(disk.join("filler"), vec![1; 4 << 20]).unwrap();
     let (engine, jobs) = open(&disk);
-    let append = |number: u8| jobs.append(vec![number; if number % 2 == 0 { 2 << 20 } else { 10 }]);
+    let append =
+        |number: u8| jobs.append(vec![number; if number.is_multiple_of(2) { 2 << 20 } else { 10 }]);
     let mut in_flight: Vec<Pending<u64>> = (0..40).map(append).collect();
     assert!(in_flight.pop().unwrap().wait().unwrap_err().is_retryable());
     let stored = in_flight.into_iter().map_while(|it| it.wait().ok()).count() as u8;

@@ -41,6 +41,9 @@ def backup_and_upgrade() -> None:
     shell.run(RUNBOOK.block("Backup and restore", 2))
     expect_recovery("sealed active")
 
+    check_options = RUNBOOK.inline("broker print-config")
+    assert "CORELOG_TEIR" in shell.run(f"CORELOG_TEIR=/mnt/cold {check_options} 2>&1", status=2)
+    assert str(DATA) in shell.run(f"{check_options} --data $DATA")
     shell.run("cd /run/programs\n" + RUNBOOK.block("Upgrade"))
     expect_recovery("sealed active next")
     shell.run("systemctl stop corelog; rm -r $DATA; mv $DATA.before $DATA; systemctl start corelog")
