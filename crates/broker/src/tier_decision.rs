@@ -6,7 +6,7 @@ use std::path::Path;
 
 use corelog::format::names;
 use corelog::format::tier::{OWNER_FILE, SAVED_CATALOG_FILE};
-use corelog::tier::CatalogConflict;
+use corelog::tier::{CatalogConflict, needs_take_over};
 
 use crate::Config;
 use crate::backup::offline;
@@ -41,7 +41,8 @@ impl TierDecision {
     /// the operator that describes what happens next.
     ///
     /// # Errors
-    /// The data directory is not tiered or cannot be written, or there is nothing to discard.
+    /// The data directory is not tiered or cannot be written, there is nothing to discard, or a
+    /// directory to confirm does not own its bucket.
     pub fn record(self, config: &Config) -> io::Result<&'static str> {
         self.record_confirmed(config, |_| true)
     }
@@ -81,6 +82,16 @@ impl TierDecision {
                     .discard()
                     .map_err(io::Error::other);
             }
+            // A claim can still give such a directory a bucket that has lost its catalog.
+            if self == TierDecision::Confirm
+                && !data.join(names::TIER_CLAIM_FILE).exists()
+                && needs_take_over(data)
+            {
+                return Err(io::Error::other(
+                    "it does not own the bucket, so nothing was recorded; stop the broker and run \
+                     `corelog-broker tier take-over` with its --data and --tier",
+                ));
+            }
             corelog::durable::create_dir(&data.join(self.marker_dir_name()), 0o755)
                 .map_err(|it| it.source)
         };
@@ -93,7 +104,7 @@ impl TierDecision {
                 "Recorded. Restart the broker: it then takes a bucket that has no sound catalog. Another node's bucket needs `corelog-broker tier restore` instead."
             }
             TierDecision::Confirm => {
-                "Recorded. This directory replaces the original, which must stay stopped. No restart is needed."
+                "Recorded. This directory replaces the original, which must stay stopped. No restart is needed. If the broker logs tier_fenced, the original has run since the copy: run `corelog-broker tier take-over`."
             }
             TierDecision::Discard => {
                 "Recorded. A broker that runs with --tier acts as soon as it reaches the bucket: retention resumes, and the objects are deleted after --tier-delete-after. Without --tier, restart it to resume retention."

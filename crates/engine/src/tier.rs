@@ -30,6 +30,7 @@
 
 pub use crate::api::hand_over::report::HandOverProgress;
 pub use crate::api::hand_over::{hand_over, hand_over_while};
+pub use crate::lifecycle::tier::deletion_restrictions::needs_take_over;
 pub use crate::lifecycle::tier::restore::{Restored, RestoredLog, restore, restore_read_only};
 pub use crate::lifecycle::tier::settings::Tier;
 pub use crate::lifecycle::tier::take_over::report::{Adjustment, Divergence, TakenOver};

@@ -80,14 +80,15 @@ pub enum Condition {
     Fenced,
     /// The bucket and the partition hold different messages at the same offsets.
     #[error(
-        "the bucket holds other messages; stop the broker and run `corelog-broker tier take-over`"
+        "the bucket holds other messages; stop the broker and run `corelog-broker tier take-over` \
+         with its --data and --tier"
     )]
     Diverged,
     /// The bucket already holds the offsets that the partition would assign next, or the partition
     /// is part of an outdated directory and could not be compared with the bucket in time.
     #[error(
         "the bucket holds later messages, or cannot be compared with this outdated directory; stop \
-         the broker and run `corelog-broker tier take-over`"
+         the broker and run `corelog-broker tier take-over` with its --data and --tier"
     )]
     BehindBucket,
     /// A write or a sync has failed.

@@ -53,8 +53,8 @@ const SNAPSHOTS_IN_FLIGHT_MAX: usize = 64;
 /// The backup fails if replication has interrupted this many attempts.
 const ATTEMPTS_MAX: usize = 4;
 
-const INCOMPLETE_MARKER_TEXT: &str =
-    "This backup is being written, was interrupted or lacks messages. Do not restore it.\n";
+const INCOMPLETE_MARKER_TEXT: &str = "This backup is being written, was interrupted or lacks messages. \
+    Use it only if the backup command has reported that everything else was saved.\n";
 
 /// A completed backup.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -25,8 +25,12 @@ pub enum OpenError {
     /// The data directory cannot be created or listed.
     #[error("cannot use the data directory: {0}")]
     Directory(#[source] IoError),
-    /// The data directory is a backup that was interrupted.
-    #[error("{} is an incomplete backup; delete it and use a complete one", path.display())]
+    /// The data directory is a backup that was interrupted, or that lacks messages.
+    #[error(
+        "{} is an incomplete backup; use a complete one. If the backup command has reported that \
+         everything else was saved, you can instead remove the file that it named",
+        path.display()
+    )]
     IncompleteBackup {
         /// The directory.
         path: std::path::PathBuf,

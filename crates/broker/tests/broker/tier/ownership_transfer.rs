@@ -123,6 +123,12 @@ fn a_copy_does_not_fence_the_running_broker_and_only_the_owner_accepts_sends() {
     let mut fenced = fixture.start_broker("data", "--tier off");
     fenced.http.await_status_and_body("/ready", 503, "tier take-over");
     assert!(is_refused(&mut fenced));
+    for data in ["data", "drill"] {
+        assert_command_result(&fixture, data, "--tier-confirm", 1, "tier take-over");
+        assert!(!fixture.path(data).join("tier-confirm").exists());
+    }
+    assert_command_result(&fixture, "data", "--tier-claim", 0, "Recorded");
+    assert_command_result(&fixture, "data", "--tier-confirm", 0, "Recorded");
 }
 
 #[test]

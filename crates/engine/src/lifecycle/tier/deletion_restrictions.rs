@@ -1,13 +1,30 @@
 //! Decides from a directory's own records what it may delete before it has read its bucket.
 
-use corelog_format::tier::READ_ONLY_FILE;
+use std::path::Path;
+
+use corelog_format::tier::{Owner, READ_ONLY_FILE};
 use corelog_storage::Restrictions;
 
 use super::owner_file::{self, owns_no_bucket, was_updated_by_older_release};
 use super::worker::catalog_conflict::CatalogConflict;
 use super::worker::saved_catalog;
-use crate::catalog::{CatalogAge, CatalogHandle};
+use crate::catalog::{BucketOwnerClaim, CatalogAge, CatalogHandle, CatalogModel};
 use crate::data_dir::DataDir;
+
+/// Whether the data directory `data` has a record that it does not own its bucket: it is fenced, a
+/// backup or a read-only restore. The engine may be running. A record that cannot be read counts as
+/// absent.
+pub fn needs_take_over(data: &Path) -> bool {
+    let Some(Ok(dir)) = data.is_dir().then(|| DataDir::create(data)) else { return false };
+    let claim = CatalogModel::read(&dir).ok().and_then(|model| model.bucket_owner_claim());
+    is_superseded(&dir, owner_file::read(&dir).ok().flatten().as_ref(), claim)
+}
+
+fn is_superseded(dir: &DataDir, owner: Option<&Owner>, claim: Option<BucketOwnerClaim>) -> bool {
+    dir.root().join(READ_ONLY_FILE).exists()
+        || owner.is_some_and(owns_no_bucket)
+        || claim.is_some_and(|claim| claim.is_fenced)
+}
 
 /// Sets `restrictions` from the directory's records. Call it before any partition opens, whether or
 /// not a store is configured. `has_tier` is true if tiering is configured or paused.
@@ -21,11 +38,10 @@ pub(crate) fn set_from_local_records(
     let read = owner_file::read(dir);
     let (is_unreadable, owner) = (read.is_err(), read.ok().flatten());
     let is_read_only = dir.root().join(READ_ONLY_FILE).exists();
-    let is_backup = !is_read_only && owner.as_ref().is_some_and(owns_no_bucket);
-    if is_backup {
+    if !is_read_only && owner.as_ref().is_some_and(owns_no_bucket) {
         restrictions.set_backup();
     }
-    if is_backup || is_read_only || claim.is_some_and(|claim| claim.is_fenced) {
+    if is_superseded(dir, owner.as_ref(), claim) {
         restrictions.set_superseded();
     }
     // Only this run can show that tiering is off. A stopped directory may be started with its store
