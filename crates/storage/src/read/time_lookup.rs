@@ -89,6 +89,11 @@ pub(super) async fn find_in_non_foreign_batches<P: Platform>(
     start: u64,
 ) -> Result<Option<u64>, PollError> {
     let mut segments: Vec<u64> = view.segments.borrow().first_offsets().collect();
+    // Skip the segments that are wholly below `start`. A full disk may have emptied such a file.
+    let written_end = view.writer_view.extent().written_end.next_offset;
+    let ends = segments.iter().skip(1).chain(segments.last().map(|_| &written_end));
+    let hidden = ends.take_while(|end| **end <= start).count();
+    segments.drain(..hidden);
     // Skip the segments that hold only batches timestamped by another server. The last segment with
     // such batches stays, because this server's first batches may follow in it. No foreign batch
     // matched, so that segment begins before `time`.
