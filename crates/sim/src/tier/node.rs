@@ -352,6 +352,18 @@ impl<'a> Node<'a> {
             {
                 return Ok(first);
             }
+            // A node that has lost the records of a trim may not repeat the bucket's until it has
+            // proven that it owns the bucket. To that node the trimmed messages are missing, and one
+            // of them may be the first match.
+            Err(PollError::Storage(Failed::Corrupt { resume_offset, .. }))
+                if matches!(from, From::Timestamp(_))
+                    && self.is_start_offset_estimated()
+                    && self.world.has_store_faults.get()
+                    && first == self.expected.lowest_allowed_start.get()
+                    && resume_offset == Some(first) =>
+            {
+                return Ok(first);
+            }
             Err(error) => return Err(format!("{query:?} failed: {error}")),
         };
         if records.is_empty() && first < self.expected.durable_end.get() {
