@@ -10,6 +10,7 @@ use crate::coverage_probes::Probe;
 use crate::engine::Engine;
 use crate::file_damage;
 use crate::handle::PartitionHandle;
+use crate::oracle::ObservedBounds;
 use crate::world::World;
 
 /// How long the engine is left idle before it is checked. This is long enough for a shard to run
@@ -67,11 +68,37 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
     {
         passes += 1;
     }
-    let Some(marks) = handle.watermarks().await else { return };
-    if !world.check_watermarks_are_valid(partition, marks, known) {
-        return;
+    let now_us = world.platform().clock().now_us();
+    let due_us = now_us.saturating_sub(RETENTION_PASS_MAX_US);
+    let due_us = (part.has_retention_rule.get() || passes > 0).then_some(due_us);
+    let mut violation = find_retention_violation(world, partition, &handle, known, due_us).await;
+    // Age makes work for an idle log. The pass that has just sealed a segment because of its age, or
+    // has just moved the start past one, may not have removed the file yet.
+    if violation.is_some()
+        && due_us.is_some_and(|due_us| part.oracle.borrow().has_batch_expired_in(due_us..=now_us))
+    {
+        world.sleep_us(RETENTION_PASS_MAX_US).await;
+        violation = find_retention_violation(world, partition, &handle, known, due_us).await;
     }
-    let was_rule_applied = part.has_retention_rule.get() || passes > 0;
+    if let Some(violation) = violation {
+        world.fail(violation);
+    }
+}
+
+/// Describes a file that should be gone. `due_us` is the time by which age is judged, or `None` if
+/// the retention rule was never applied.
+async fn find_retention_violation(
+    world: &World,
+    partition: usize,
+    handle: &PartitionHandle,
+    known: ObservedBounds,
+    due_us: Option<u64>,
+) -> Option<String> {
+    let part = &world.partitions[partition];
+    let marks = handle.watermarks().await?;
+    if !world.check_watermarks_are_valid(partition, marks, known) {
+        return None;
+    }
     let segments = file_damage::segment_offsets_and_lengths(world, partition);
     // Ignore segments beyond the log's end, which are created in advance.
     let mut segments: Vec<_> =
@@ -87,7 +114,7 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
     if !world.injected_faults.borrow().has_io_errors()
         && segments.first().is_some_and(|(first, _)| *first != oldest)
     {
-        world.fail(format!(
+        return Some(format!(
             "partition {partition} begins at {}, but its files are {segments:?}",
             marks.start()
         ));
@@ -99,14 +126,11 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
     if world.params.uses_journals && world.injected_faults.borrow().has_errors_or_shortages() {
         segments.pop_if(|(_, len)| *len == 0);
     }
-    let now_us = world.platform().clock().now_us().saturating_sub(RETENTION_PASS_MAX_US);
-    if was_rule_applied
-        && let Some(first) = part.oracle.borrow().segment_overdue_for_deletion(&segments, now_us)
-    {
-        world.fail(format!(
-            "partition {partition}: segment {first} should have gone by {rule:?}, of {segments:?}"
-        ));
-    }
+    let first = part.oracle.borrow().segment_overdue_for_deletion(&segments, due_us?)?;
+    let rule = world.params.partition(partition).retention;
+    Some(format!(
+        "partition {partition}: segment {first} should have gone by {rule:?}, of {segments:?}"
+    ))
 }
 
 /// Checks that no deleted file still occupies space, which would mean that a handle to it was not

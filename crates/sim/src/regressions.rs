@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use corelog_io::sim::{Fault, Rng, errno};
 use corelog_io::{IoOp, Platform, Spawn};
-use corelog_storage::{Ack, Appended, LogConfig, Retention, SEGMENT_BYTES_MIN};
+use corelog_shard::Follow;
+use corelog_storage::{Ack, Appended, LogConfig, Policy, Retention, SEGMENT_BYTES_MIN};
 
 use crate::actors::{
     consumer_key, delete_segments, read_and_check_whole_log, record_append_outcome,
@@ -84,6 +85,45 @@ pub fn check_crash_during_retention_pass() {
     open(&world);
     assert_eq!(world.take_failure(), None);
     assert!(oracle.borrow().start_offset() > 0, "the pass has moved the start");
+}
+
+/// Checks retention just after a pass has sealed an idle segment because of its age, on a disk that
+/// takes `removal` to remove the file. Returns whether the check fails.
+pub fn fails_retention_check_after_roll_by_age(removal: Duration) -> bool {
+    let rng = &mut Rng::new(1);
+    let mut params =
+        Params { pool_bytes: 64 << 20, faults: FaultParams::default(), ..Params::random(rng) };
+    let retention = Retention { expiry: Some(Duration::from_secs(2)), sealed_bytes: Some(0) };
+    params.partitions.truncate(1);
+    let part = &mut params.partitions[0];
+    (part.access_path, part.retention) = (AccessPath::Client, retention);
+    part.config = LogConfig::default();
+    let (setup, world) = (params.random_process_setup(rng), World::new(1, params, 0));
+    let _engine = world.sim.run(async {
+        let engine = Engine::start(&world, setup);
+        engine.open_partition(&world, 0).await.unwrap();
+        engine
+    });
+    let (batch_number, outcome) = append_batch(&world, LARGE_BATCHES, rng);
+    record_append_outcome(&world, 0, batch_number, outcome);
+    world.sim.disk().inject(Fault::delay(removal).of(IoOp::Remove).on(".log"));
+    world.sim.run(async {
+        let part = &world.partitions[0];
+        part.oracle.borrow_mut().set_retention_rule(retention);
+        part.has_retention_rule.set(true);
+        let (handle, mut policy) = (world.handle(0).unwrap(), Policy::default());
+        policy.roll_by_age = true;
+        handle.set_policy(policy);
+        let follow = Follow { retention, ..Follow::default() };
+        assert!(handle.try_send_topic_settings(&follow));
+        let is_sealed = || file_damage::segment_offsets_and_lengths(&world, 0).len() > 1;
+        for _ in (0..10_000).take_while(|_| !is_sealed()) {
+            world.sleep_us(1_000).await;
+        }
+        assert!(is_sealed(), "the segment has expired");
+        check_retention(&world, 0).await;
+    });
+    world.take_failure().is_some()
 }
 
 /// A deletion advances the log's start but fails to remove the files, and a consumer then stores an

@@ -7,9 +7,11 @@
 //! | retention and deletions stop at the lowest stored consumer offset | [`Oracle::raise_slowest_consumer_bound`] |
 //! | retention deletes only data that has expired or exceeds the size limit | `check_retention_allows_trim` |
 
+use std::ops::RangeInclusive;
+
 use corelog_storage::Retention;
 
-use super::{BatchState, Oracle, Violation};
+use super::{BatchState, Oracle, StoredBatch, Violation};
 
 /// The log's start, and the requests and rules that allow it to advance.
 #[derive(Debug, Default)]
@@ -218,6 +220,13 @@ impl Oracle {
             "the log was trimmed to {start} by {rule:?}, but {unexpired:?} is young, and there were \
              {max_bytes} bytes at most"
         ))
+    }
+
+    /// Whether a batch has reached the rule's maximum age at one of the times in `period_us`.
+    pub(crate) fn has_batch_expired_in(&self, period_us: RangeInclusive<u64>) -> bool {
+        let Some(expiry) = self.retention.rule.and_then(|rule| rule.expiry) else { return false };
+        let expiry_us = |batch: &StoredBatch| batch.timestamp + expiry.as_micros() as u64;
+        self.batches_by_base_offset.values().any(|batch| period_us.contains(&expiry_us(batch)))
     }
 
     /// Returns the first offset of the oldest sealed segment if retention should have deleted it by

@@ -37,6 +37,13 @@ fn the_same_seed_produces_the_same_report() {
 }
 
 #[test]
+fn a_segment_that_its_age_has_just_sealed_must_be_gone_only_when_that_pass_ends() {
+    let fails = corelog_sim::regressions::fails_retention_check_after_roll_by_age;
+    assert!(!fails(std::time::Duration::from_millis(100)));
+    assert!(fails(std::time::Duration::from_secs(10)));
+}
+
+#[test]
 fn the_oracle_accepts_a_log_start_moved_by_a_retention_pass_that_crashed() {
     corelog_sim::regressions::check_crash_during_retention_pass();
 }
