@@ -147,6 +147,11 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
     } else if journal_bypass::is_rest_of_tail_in_journal(journaled, &walked) {
         walked.proof = DurabilityProof::Journaled;
     }
+    // A replica's cluster knows where the log ends, and so does a journal with later batches.
+    let is_journaled = journaled.iter().any(|it| it.end_offset() > walked.intact_end.next_offset);
+    if survey.is_manifest_damaged && !is_replica && !is_journaled {
+        walked.reserve_offsets_of_damaged_last_batch();
+    }
     if walked.rule().action != RecoveryAction::ContinueInNewSegment {
         let alteration = boxed(non_crash_damage::find_non_crash_damage(
             dir.location,
@@ -158,9 +163,7 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
         .await?;
         // Truncation is acceptable if the cluster or the journal will refill the log, or if an
         // interrupted truncation must be completed.
-        let may_truncate = is_replica
-            || journaled.iter().any(|it| it.end_offset() > walked.intact_end.next_offset)
-            || survey.has_truncate_or_copy_intent_file;
+        let may_truncate = is_replica || is_journaled || survey.has_truncate_or_copy_intent_file;
         if alteration == Some(NonCrashDamage::CorruptBatch)
             && !may_truncate
             && walked.has_batches_after_stop()
@@ -294,6 +297,26 @@ impl TailWalkResult {
                     && offset > stop.next_offset
             })
         })
+    }
+
+    /// Assumes that a damaged last batch holds as many messages as fit, because without a mark nothing
+    /// else bounds its offsets. Its header is trusted only if the damage is in a message.
+    fn reserve_offsets_of_damaged_last_batch(&mut self) {
+        let mut rest = self.rest_of_file;
+        let is_in_message = |why: FormatError| {
+            why.at >= self.intact_end.position + BATCH_HEADER_LEN as u64
+                && matches!(
+                    why.kind,
+                    FormatErrorKind::Checksum { .. } | FormatErrorKind::NotZero { .. }
+                )
+        };
+        let is_header_intact = self.format_error.is_some_and(is_in_message)
+            && self.highest_possible_end.next_offset > self.intact_end.next_offset;
+        let is_last = self.later_files.is_empty() && rest.end_bound.is_none();
+        if self.stop_reason == WalkStopReason::Damage && is_last && !is_header_intact {
+            rest.assume_range_is_full_of_messages(self.intact_end, rest.nonzero_data_end);
+            self.highest_possible_end = rest.end_bound.unwrap_or_default();
+        }
     }
 
     /// Returns the rule of the recovery table that applies.

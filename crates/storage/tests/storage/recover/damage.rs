@@ -350,6 +350,27 @@ fn zeroed_batches_of_a_closed_log_are_damage_even_without_a_manifest() {
 }
 
 #[test]
+fn a_last_batch_with_a_damaged_header_keeps_its_offsets_even_without_a_manifest() {
+    for at in 0..corelog_format::BATCH_HEADER_LEN as u64 {
+        let sim = Sim::new(15);
+        sim.run(async {
+            let log = open(sim.platform(), LogConfig::default()).await;
+            append_and_flush(&log, &batch(0, &[10]), Ack::Durable).await;
+            append_and_flush(&log, &batch(1, &[0, 0, 0]), Ack::Durable).await;
+            log.close().await.unwrap();
+        });
+        let last_batch = batch(0, &[10]).len() as u64;
+        sim.disk().flip_bit(log_file(0), last_batch + at, 0).unwrap();
+        corrupt_both_manifest_slots(&sim);
+        let (log, report) = sim.run(try_open(sim.platform(), LogConfig::default())).unwrap();
+        let end = log.watermarks().appended();
+        // A length beyond the end of the file looks like an interrupted write.
+        let is_torn = (32..40).contains(&at) && report.row == "incomplete batch";
+        assert!(end >= 4 || is_torn, "byte {at}: the log ends at {end}: {report:?}");
+    }
+}
+
+#[test]
 fn zeroed_batches_in_a_sealed_segment_do_not_advance_the_end_offset() {
     let (sim, config) =
         (Sim::new(15), LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() });

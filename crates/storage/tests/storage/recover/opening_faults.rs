@@ -223,9 +223,12 @@ fn a_log_that_a_full_disk_has_left_read_only_frees_its_space_by_a_trim() {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert!(report.read_only, "{report:?}");
             assert_eq!(log.delete_before(1).await.unwrap().start, 1);
-            assert_eq!(poll(&log, From::Offset(0), 9, 1 << 20).await.unwrap().message_count, 1);
+            // One of the two runs leaves the read cache empty for the lookup by time.
+            if is_cut {
+                assert_eq!(poll(&log, From::Offset(0), 9, 1 << 20).await.unwrap().message_count, 1);
+            }
             assert_eq!(log.delete_before(2).await.unwrap().start, 2);
-            // The trim has emptied the file, so a lookup by time must not read it.
+            assert!(sim.disk().contents(log_file(0)).unwrap().is_empty());
             assert_eq!(poll(&log, From::Timestamp(0), 9, 1 << 20).await.unwrap().message_count, 0);
             if !is_cut {
                 check_writable(log.reopen().await.unwrap()).await;
