@@ -247,6 +247,10 @@ impl Engine {
         check_reported_damage(world, partition, report);
         unreported_recovery::infer_effects(world, partition, report, marks.appended());
         let part = &world.partitions[partition];
+        // After damage, recovery truncates nothing, so a torn write in a later segment stays as a gap.
+        if report.damage.iter().any(|it| matches!(it, OpenDamage::Corrupt { .. })) {
+            part.oracle.borrow_mut().allow_unsynced_batch_loss_below(marks.appended());
+        }
         // An earlier attempt to open may have replaced the manifest without reporting that.
         if world.injected_faults.borrow().may_lose_manifests {
             part.oracle.borrow_mut().allow_loss_of_exact_start();
