@@ -21,6 +21,7 @@ release=3dbff9ce # 0.1.6
 breaks=(
   'manual: three_hosts|allow_plaintext|CORELOG_ALLOW_PLAINTEXT=true'
   'interface: default of direct_io|direct_io|--direct-io required'
+  'rust: tail|name_hash|ConsumerKey::numbered(id)'
 )
 
 # Each part takes a tree with a release's files, and leaves the log of each failed check in TREE/failed.
