@@ -7,7 +7,7 @@ pub use crate::observe::{IoStats, Latencies, Latency, Timed};
 pub use corelog_runtime::{MemoryUse, PoolPages, SmallBecause};
 pub use corelog_shard::{ConsumerLag, Scope, ShardStats};
 pub use corelog_storage::{
-    Condition, Counts, Event, Figures, IoClass, IoQueueStats, JournalStats, OpenDamage, OpenReport,
+    Condition, Counts, Event, IoClass, IoQueueStats, JournalStats, LogSize, OpenDamage, OpenReport,
     Operation, PartitionStats, Remedy, RetentionHold, RetentionWait, RetentionWaits, Trimmed,
     Verdict, Watermarks,
 };

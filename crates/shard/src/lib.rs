@@ -9,8 +9,8 @@
 //! | `transport/` | carries requests to the owning shard and responses back |
 //! | files in `src/` | errors, limits, partition placement, timing, panic containment |
 //!
-//! [`Shards::new`] returns a handle to all shards and one [`Seat`] (the receiving endpoint) per
-//! shard. Move each `Seat` to its shard's thread and turn it into a [`Shard`], which runs until it
+//! [`Shards::new`] returns a handle to all shards and one [`ShardEndpoint`] (the receiving endpoint) per
+//! shard. Move each `ShardEndpoint` to its shard's thread and turn it into a [`Shard`], which runs until it
 //! is closed. A [`Client`] appends and polls from any thread, a [`ShardContext`] from a shard's own
 //! thread.
 //!
@@ -20,17 +20,17 @@
 //! use corelog_format::{BatchBuilder, Message};
 //! use corelog_io::{Platform, Spawn, sim};
 //! use corelog_shard::{ClientLimits, CopyOut, PartitionId, Shard, ShardLimits, Shards};
-//! use corelog_storage::{Ack, From, LogConfig, Place, PollQuery, SharedLimits};
+//! use corelog_storage::{Ack, From, LogConfig, Location, PollQuery, SharedLimits};
 //!
 //! sim::run(1, |platform| async move {
-//!     let (shards, seats) = Shards::new(1, &ShardLimits::default());
-//!     for seat in seats {
-//!         let shard = Shard::new(seat, platform.clone(), CopyOut, SharedLimits::default());
+//!     let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
+//!     for endpoint in endpoints {
+//!         let shard = Shard::new(endpoint, platform.clone(), CopyOut, SharedLimits::default());
 //!         platform.spawn().spawn(shard.run());
 //!     }
 //!     let partition = PartitionId::new(0, 0, 0);
 //!     let (root, dir) = ("/".into(), "/0".into());
-//!     let place = Place { root, dir, partition_id: 0, incarnation: 1 };
+//!     let place = Location { root, dir, partition_id: 0, incarnation: 1 };
 //!     shards.open(partition, place, LogConfig::default()).await.unwrap();
 //!
 //!     let mut batch = BatchBuilder::new();
@@ -73,13 +73,15 @@ pub use limits::{ClientLimits, ShardLimits};
 pub use placement::PartitionId;
 pub use thread::ShardThread;
 pub use timing::{Observer, ShardNotice, Ticks, Took};
-pub use transport::control_types::{Bell, CloseReport, ConsumerLag, Deferred, Scope, ShardStats};
-pub use transport::current::glance;
+pub use transport::control_types::{
+    CloseReport, ConsumerLag, Deferred, Scope, ShardStats, WorkCallback,
+};
+pub use transport::current::poll_own_mailbox;
 pub use transport::polling::{Expected, Scheduler};
 pub use transport::records::{Batches, CopyOut, Lend, Messages, Record, RecordBatch, Records};
 pub use transport::reply::Call;
-pub use transport::request::Follow;
-pub use transport::router::{Seat, Shards};
+pub use transport::request::TopicSettings;
+pub use transport::router::{ShardEndpoint, Shards};
 #[doc(hidden)]
 pub use transport::watchdog::Watchdog;
 pub use worker::shard::Shard;

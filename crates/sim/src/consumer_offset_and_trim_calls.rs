@@ -1,7 +1,7 @@
 //! The methods of `PartitionHandle` for consumer offsets, trims and retention, and their result
 //! types.
 
-use corelog_shard::{ControlError, Follow, Unavailable};
+use corelog_shard::{ControlError, TopicSettings, Unavailable};
 use corelog_storage::{Ack, ConsumerKey, OffsetError, Policy, Retention, TrimError, Trimmed};
 
 use crate::handle::{
@@ -149,17 +149,17 @@ impl PartitionHandle {
 
     /// Sends the partition its topic's retention rule and consumer groups. Returns false if the
     /// caller must retry.
-    pub(crate) fn try_send_topic_settings(&self, follow: &Follow) -> bool {
+    pub(crate) fn try_send_topic_settings(&self, settings: &TopicSettings) -> bool {
         match self {
             PartitionHandle::Shardless(log) => {
-                log.keep_groups(&follow.groups, follow.next_group);
+                log.keep_groups(&settings.groups, settings.next_group);
                 true
             }
             PartitionHandle::Client(client, id) => {
-                client.shards().follow(*id, follow.clone()).is_ok()
+                client.shards().set_topic_settings(*id, settings.clone()).is_ok()
             }
             PartitionHandle::ShardContext(context, id) => {
-                context.client().shards().follow(*id, follow.clone()).is_ok()
+                context.client().shards().set_topic_settings(*id, settings.clone()).is_ok()
             }
         }
     }

@@ -8,7 +8,7 @@ use corelog_format::names::QuarantineEntry;
 use corelog_format::segment_file_name;
 use corelog_io::{Clock, IoOp, Platform, Spawn, align_down};
 use corelog_shard::{Client, CopyOut, PartitionId, Shard, ShardContext, Shards};
-use corelog_storage::{OpenDamage, OpenReport, Place, Shared};
+use corelog_storage::{Location, OpenDamage, OpenReport, Shared};
 
 use crate::coverage_probes::Probe;
 use crate::file_damage;
@@ -55,8 +55,8 @@ pub(crate) fn partition_dir(partition: usize) -> PathBuf {
     PathBuf::from(format!("/streams/0/topics/{partition}/partitions/{partition}"))
 }
 
-fn partition_location(world: &World, partition: usize) -> Place {
-    Place {
+fn partition_location(world: &World, partition: usize) -> Location {
+    Location {
         root: PathBuf::from("/"),
         dir: partition_dir(partition),
         partition_id: partition as u32,

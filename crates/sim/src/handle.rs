@@ -16,8 +16,8 @@ use corelog_shard::{
     Unavailable,
 };
 use corelog_storage::{
-    Ack, AdmittedBatch, Answer, AppendError, Appended, CloseError, OpenError, Partition, PollError,
-    PollQuery, Polled, ReopenError, Watermarks,
+    Ack, AdmittedBatch, AppendError, AppendResponder, Appended, CloseError, OpenError, Partition,
+    PollError, PollQuery, Polled, ReopenError, Watermarks,
 };
 
 use crate::oracle::{CorruptionReport, PollBounds, PollResponse};
@@ -110,8 +110,8 @@ struct AppendResponseSlotState {
     waker: Option<Waker>,
 }
 
-impl Answer for AppendResponseSlot {
-    fn answer(self, result: Result<Appended, AppendError>) {
+impl AppendResponder for AppendResponseSlot {
+    fn respond(self, result: Result<Appended, AppendError>) {
         let mut state = self.0.borrow_mut();
         assert!(!state.is_resolved, "one append was answered twice");
         state.is_resolved = true;

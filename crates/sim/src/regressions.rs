@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use corelog_io::sim::{Fault, Rng, errno};
 use corelog_io::{IoOp, Platform, Spawn};
-use corelog_shard::Follow;
+use corelog_shard::TopicSettings;
 use corelog_storage::{Ack, Appended, LogConfig, Policy, Retention, SEGMENT_BYTES_MIN};
 
 use crate::actors::{
@@ -114,8 +114,8 @@ pub fn fails_retention_check_after_roll_by_age(removal: Duration) -> bool {
         let (handle, mut policy) = (world.handle(0).unwrap(), Policy::default());
         policy.roll_by_age = true;
         handle.set_policy(policy);
-        let follow = Follow { retention, ..Follow::default() };
-        assert!(handle.try_send_topic_settings(&follow));
+        let settings = TopicSettings { retention, ..TopicSettings::default() };
+        assert!(handle.try_send_topic_settings(&settings));
         let is_sealed = || file_damage::segment_offsets_and_lengths(&world, 0).len() > 1;
         for _ in (0..10_000).take_while(|_| !is_sealed()) {
             world.sleep_us(1_000).await;

@@ -241,7 +241,7 @@ pub struct Appended {
 
 /// The callback that receives the result of one append. It is called exactly once, on the
 /// partition's thread. It must not block and must not call back into the partition.
-pub trait Answer: 'static {
+pub trait AppendResponder: 'static {
     /// Receives the result of the append.
-    fn answer(self, result: Result<Appended, AppendError>);
+    fn respond(self, result: Result<Appended, AppendError>);
 }

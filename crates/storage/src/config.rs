@@ -94,7 +94,7 @@ impl LogConfig {
 
 /// A partition's location on disk and its identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
     /// An existing ancestor of `dir`. Missing directories between the two are created durably. If
     /// `root` equals `dir`, a missing directory is an error.
     pub root: PathBuf,

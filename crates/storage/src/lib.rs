@@ -54,10 +54,11 @@ mod tier;
 mod tier_error;
 mod watermarks;
 
-pub use batch::{Ack, AdmittedBatch, Answer, Appended, Position, Scratch};
+pub use batch::{Ack, AdmittedBatch, AppendResponder, Appended, Position, Scratch};
 pub use condition::{Condition, Event, Operation, Remedy, Verdict};
 pub use config::{
-    ACCEPT_LOSS, ConfigError, LogConfig, Place, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SharedLimits,
+    ACCEPT_LOSS, ConfigError, Location, LogConfig, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
+    SharedLimits,
 };
 pub use consumer_group::{GroupSettings, InitialHold};
 pub use consumer_key::ConsumerKey;
@@ -70,7 +71,7 @@ pub use error::{
 pub use journal::{Journal, JournalConfig, JournalNotice, JournalStats, Recovered, Replay};
 pub use notice::{Notice, Observer};
 pub use partition::{
-    Cut, CutPlan, Figures, LogBounds, LossQuery, LostRange, Partition, Retention, Scrubbed,
+    Cut, CutPlan, LogBounds, LogSize, LossQuery, LostRange, Partition, Retention, Scrubbed,
     SealedSegment, Snapshot, Trimmed,
 };
 pub use policy::{HoldingConsumer, OnGap, Policy, RetentionHold};

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use corelog::Client;
 use corelog::repair::Scrubber;
-use corelog::stats::{Figures, IoClass, OpenProgress};
+use corelog::stats::{IoClass, LogSize, OpenProgress};
 use corelog_cli::progress::{self, Amount, Status, Watch};
 use corelog_cli::units::HumanBytes;
 use futures_lite::future::block_on;
@@ -39,7 +39,7 @@ pub(crate) struct Measurement {
 impl Measurement {
     pub(super) fn of_scrub(client: &Client, scrubber: &Scrubber, is_tiered: bool) -> Measurement {
         // The object of a sealed local segment is read too.
-        let copies = |figures: &Figures| if is_tiered && figures.segments > 1 { 2 } else { 1 };
+        let copies = |figures: &LogSize| if is_tiered && figures.segments > 1 { 2 } else { 1 };
         Measurement {
             bytes: scrubber.bytes_read_in_pass(),
             total_bytes: sum_over_partitions(client, |it| local_bytes(it) * copies(it)),
@@ -74,11 +74,11 @@ impl Measurement {
 }
 
 /// Estimates the batches on the disk: `bytes` includes evicted ones, and `disk_bytes` unused space.
-fn local_bytes(figures: &Figures) -> u64 {
+fn local_bytes(figures: &LogSize) -> u64 {
     figures.bytes.min(figures.disk_bytes)
 }
 
-fn sum_over_partitions(client: &Client, bytes: impl Fn(&Figures) -> u64) -> u64 {
+fn sum_over_partitions(client: &Client, bytes: impl Fn(&LogSize) -> u64) -> u64 {
     block_on(client.known_figures()).iter().flatten().map(|(_, figures)| bytes(figures)).sum()
 }
 

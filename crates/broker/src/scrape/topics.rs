@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corelog::PartitionId;
-use corelog::stats::Figures;
+use corelog::stats::LogSize;
 use corelog::streams::Catalog;
 
 use super::metric_families::{MetricDescriptor, MetricFamilies, MetricKind};
@@ -111,7 +111,7 @@ impl TopicMetrics {
         families: &MetricFamilies,
         catalog: &Catalog,
         shared: &SharedState,
-        partition_stats: Option<&[(PartitionId, Figures)]>,
+        partition_stats: Option<&[(PartitionId, LogSize)]>,
     ) {
         // Collect the traffic before reading the catalog, so that a topic missing from the catalog
         // is known to be deleted.
@@ -146,7 +146,7 @@ impl TopicMetrics {
 
     fn update_sizes(
         &mut self,
-        partition_stats: Option<&[(PartitionId, Figures)]>,
+        partition_stats: Option<&[(PartitionId, LogSize)]>,
         listed_max: usize,
     ) {
         let all = partition_stats.unwrap_or_default();

@@ -8,7 +8,7 @@ use crate::wire::response::{self, Response, UsageTotals, put_u32};
 use crate::wire::status::{self, Failure, Status};
 use corelog::error::OptionError;
 use corelog::format::OptionsBlock;
-use corelog::stats::{Figures, Scope};
+use corelog::stats::{LogSize, Scope};
 use corelog::streams::{Catalog, OptionKeys, TopicInfo, TopicOptions};
 use corelog::{PartitionId, TopicConfig};
 
@@ -16,13 +16,13 @@ use corelog::{PartitionId, TopicConfig};
 /// because there may be thousands of streams and this blocks the shard.
 #[derive(Default)]
 struct StorageUsageStats {
-    by_partition: HashMap<PartitionId, Figures>,
+    by_partition: HashMap<PartitionId, LogSize>,
     by_stream_and_topic_id: HashMap<(u32, u32), UsageTotals>,
     by_stream_id: HashMap<u32, UsageTotals>,
 }
 
 impl StorageUsageStats {
-    fn from_partitions(all: Vec<(PartitionId, Figures)>) -> StorageUsageStats {
+    fn from_partitions(all: Vec<(PartitionId, LogSize)>) -> StorageUsageStats {
         let mut usage = StorageUsageStats::default();
         for (id, stats) in &all {
             usage.by_stream_and_topic_id.entry((id.stream, id.topic)).or_default().add(stats);

@@ -598,7 +598,7 @@ impl EngineBuilder {
             lease_timeout: self.limits.lease_patience.min(FOREVER),
             clock_floor_us,
             previous_run_us: dir.catalog_modified_us(),
-            before_poll: corelog_shard::glance,
+            before_poll: corelog_shard::poll_own_mailbox,
             on_panic: Arc::new(move |shard, message| {
                 let advice = RunError::NeedsGlommio.to_string();
                 let message = if is_missing_glommio(message) { &advice } else { message };

@@ -11,7 +11,7 @@ use corelog_shard::{
     PollError, Producer, Records, Scope, ShardThread, Unavailable, WatermarksCall,
 };
 use corelog_storage::{
-    Ack, Appended, ConsumerKey, Figures, OpenReport, Position, Trimmed, Watermarks,
+    Ack, Appended, ConsumerKey, LogSize, OpenReport, Position, Trimmed, Watermarks,
 };
 
 use crate::api::catalog::Catalog;
@@ -465,7 +465,7 @@ impl Client {
     pub fn figures(
         &self,
         scope: Scope,
-    ) -> impl Future<Output = Result<Vec<(PartitionId, Figures)>, ControlError>> + Send + use<>
+    ) -> impl Future<Output = Result<Vec<(PartitionId, LogSize)>, ControlError>> + Send + use<>
     {
         merge_partition_stats(self.control.request_partition_stats(scope))
     }
@@ -474,13 +474,13 @@ impl Client {
     /// waits at most a quarter of a second for the disk.
     ///
     /// Deferred partitions are omitted unless they are empty. Segments from an earlier run are measured in
-    /// the background, and count as [`Figures::unmeasured_segments`] until then.
+    /// the background, and count as [`LogSize::unmeasured_segments`] until then.
     ///
     /// # Errors
     /// [`Unavailable`] if a shard cannot respond.
     pub fn known_figures(
         &self,
-    ) -> impl Future<Output = Result<Vec<(PartitionId, Figures)>, ControlError>> + Send + use<>
+    ) -> impl Future<Output = Result<Vec<(PartitionId, LogSize)>, ControlError>> + Send + use<>
     {
         let shards = &self.control.shards;
         merge_partition_stats(
@@ -495,7 +495,7 @@ impl Client {
     pub fn figures_blocking(
         &self,
         scope: Scope,
-    ) -> Result<Vec<(PartitionId, Figures)>, ControlError> {
+    ) -> Result<Vec<(PartitionId, LogSize)>, ControlError> {
         if ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());
         }
@@ -584,8 +584,8 @@ fn is_partition_failed(error: &ControlError) -> bool {
 
 /// Awaits the partition statistics of several shards, and merges them, sorted by id.
 async fn merge_partition_stats(
-    calls: Vec<Call<Vec<(PartitionId, Figures)>, ControlError>>,
-) -> Result<Vec<(PartitionId, Figures)>, ControlError> {
+    calls: Vec<Call<Vec<(PartitionId, LogSize)>, ControlError>>,
+) -> Result<Vec<(PartitionId, LogSize)>, ControlError> {
     let mut all = Vec::new();
     for call in calls {
         all.extend(call.await?);

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use corelog_runtime::{MemoryUse, Runtime};
 use corelog_shard::{Call, ControlError, PartitionId, Scope, ShardStats, Shards, Unavailable};
-use corelog_storage::{Figures, OpenReport};
+use corelog_storage::{LogSize, OpenReport};
 
 use crate::api::changes_in_flight::{ChangeTarget, ChangesInFlight};
 use crate::api::error::ReopenError;
@@ -198,7 +198,7 @@ impl EngineControl {
     pub(crate) fn request_partition_stats(
         &self,
         scope: Scope,
-    ) -> Vec<Call<Vec<(PartitionId, Figures)>, ControlError>> {
+    ) -> Vec<Call<Vec<(PartitionId, LogSize)>, ControlError>> {
         let shards = match scope {
             Scope::Partition(id) => self.shards.owner(id)..self.shards.owner(id) + 1,
             _ => 0..self.shards.count(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use corelog_io::store::ObjectStore;
 use corelog_io::{Platform, Spawn};
 use corelog_runtime::{RealPlatform, SCHEDULER, ShardMain};
-use corelog_shard::{Seat, Shard, ShardThread};
+use corelog_shard::{Shard, ShardEndpoint, ShardThread};
 use corelog_storage::{CoordinatorSlot, Ownership, TierConfig};
 
 use crate::api::shard_context::{BufferLender, ShardContext};
@@ -31,7 +31,7 @@ pub(crate) struct ShardSettings {
 
 /// Returns the main function of all shards. Shard `n` uses endpoint `n` and job queue `n`.
 pub(crate) fn main(
-    endpoints: Vec<Seat>,
+    endpoints: Vec<ShardEndpoint>,
     job_queues: Arc<[JobQueue<ShardContext>]>,
     limits: &Limits,
     settings: ShardSettings,
@@ -59,7 +59,7 @@ pub(crate) fn main(
 
 async fn run_shard(
     index: usize,
-    endpoint: Seat,
+    endpoint: ShardEndpoint,
     platform: RealPlatform,
     job_queues: Arc<[JobQueue<ShardContext>]>,
     limits: Limits,

@@ -52,7 +52,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog_io::counted::Mutex;
 use corelog_io::{IoError, IoOp};
-use corelog_shard::{Follow, PartitionId};
+use corelog_shard::{PartitionId, TopicSettings};
 use corelog_storage::LogConfig;
 
 pub(crate) use adopt_unlisted::{Adoption, MissingDirs};
@@ -105,7 +105,7 @@ pub(crate) struct PartitionEntry {
     pub(crate) id: PartitionId,
     pub(crate) incarnation: u64,
     pub(crate) config: LogConfig,
-    pub(crate) retention_and_groups: Follow,
+    pub(crate) retention_and_groups: TopicSettings,
 }
 
 /// A job that runs on the catalog's thread.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
 use corelog_format::Identifier;
-use corelog_shard::{Follow, PartitionId};
+use corelog_shard::{PartitionId, TopicSettings};
 use corelog_storage::GroupSettings;
 
 use super::named_map::{HasName, NamedMap};
@@ -478,14 +478,14 @@ impl TopicRecord {
     pub(super) fn partition_settings<'a>(
         &self,
         groups: impl Iterator<Item = (u32, &'a GroupRecord)>,
-    ) -> Follow {
+    ) -> TopicSettings {
         let settings = |(id, group): (u32, &GroupRecord)| GroupSettings {
             id,
             name: Arc::clone(&group.name),
             hold: group.hold.clone(),
         };
         let group_settings: Arc<[_]> = groups.map(settings).collect();
-        Follow {
+        TopicSettings {
             retention: self.options.config().partition_retention(),
             groups: group_settings.iter().map(|group| group.id).collect(),
             next_group: self.next_group_id,

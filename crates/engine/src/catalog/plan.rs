@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog_format::{Identifier, Name, OptionsBlock};
-use corelog_shard::{Follow, PartitionId};
+use corelog_shard::{PartitionId, TopicSettings};
 use corelog_storage::InitialHold;
 
 use super::PartitionEntry;
@@ -33,7 +33,7 @@ pub(crate) struct ChangePlan {
     pub(crate) created_partitions: Vec<PartitionEntry>,
     /// The topic's new retention policy and consumer groups, to send to each partition that stays
     /// open.
-    pub(crate) retention_and_group_updates: Vec<(PartitionId, Follow)>,
+    pub(crate) retention_and_group_updates: Vec<(PartitionId, TopicSettings)>,
 }
 
 /// When the directory of a new partition is created.
@@ -537,7 +537,7 @@ impl ChangePlan {
             self.rows.push(Row::Partition { id, record: new });
             let (config, retention) =
                 (record.options.config(), record.options.config().partition_retention());
-            let topic_state = Follow { retention, ..Follow::default() };
+            let topic_state = TopicSettings { retention, ..TopicSettings::default() };
             self.created_partitions.push(PartitionEntry {
                 id,
                 incarnation,
@@ -587,7 +587,7 @@ impl ChangePlan {
         stream: u32,
         topic: u32,
         partitions: impl IntoIterator<Item = u32>,
-        settings: &Follow,
+        settings: &TopicSettings,
     ) {
         let update = |partition| (PartitionId::new(stream, topic, partition), settings.clone());
         self.retention_and_group_updates.extend(partitions.into_iter().map(update));

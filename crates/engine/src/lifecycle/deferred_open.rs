@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use corelog_shard::{Bell, Deferred, PartitionId, Shards};
+use corelog_shard::{Deferred, PartitionId, Shards, WorkCallback};
 
 use super::partition_opener::{call_retrying_while_busy, retry_while_busy};
 use super::reconcile::EnginePhase;
@@ -72,7 +72,7 @@ impl DeferredPartitionOpener {
     }
 
     /// Returns a callback that wakes the helper thread.
-    pub(super) fn wakeup_callback(&self) -> Bell {
+    pub(super) fn wakeup_callback(&self) -> WorkCallback {
         let wakeup = self.wakeup_sender.clone();
         Arc::new(move || wakeup.try_send(()).unwrap_or_default())
     }

@@ -24,7 +24,7 @@ use corelog_format::names;
 use corelog_format::tier::{OWNER_FILE, SAVED_CATALOG_FILE};
 use corelog_format::{JournalHead, SLOT_LEN, journal_file_name, parse_journal_file_name};
 use corelog_io::{IoError, IoOp, sort};
-use corelog_shard::{Bell, ControlError, PartitionId, Shards};
+use corelog_shard::{ControlError, PartitionId, Shards, WorkCallback};
 use corelog_storage::{JournalConfig, OpenError as StorageError, Recovered, Replay};
 
 use super::error::OpenError;
@@ -358,9 +358,9 @@ impl Journals {
     }
 
     /// Makes the shards call `wakeup` when they need an automatic journal.
-    pub(super) fn notify_on_creation_request(&self, wakeup: Bell) {
+    pub(super) fn notify_on_creation_request(&self, wakeup: WorkCallback) {
         let is_needed = Arc::clone(&self.is_creation_requested);
-        let wakeup: Bell = Arc::new(move || {
+        let wakeup: WorkCallback = Arc::new(move || {
             is_needed.store(true, Ordering::SeqCst);
             wakeup();
         });

@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 
 use corelog_io::IoError;
 use corelog_shard::{
-    Call, ControlError, FailureReason, Follow, PartitionFailure, PartitionId, Shards, Unavailable,
+    Call, ControlError, FailureReason, PartitionFailure, PartitionId, Shards, TopicSettings,
+    Unavailable,
 };
-use corelog_storage::{ACCEPT_LOSS, MANIFEST_FILE, OpenError, OpenReport, Place, Policy};
+use corelog_storage::{ACCEPT_LOSS, Location, MANIFEST_FILE, OpenError, OpenReport, Policy};
 
 use crate::catalog::{CatalogModel, EndedIncarnation, PartitionEntry, now_us};
 use crate::data_dir::{DataDir, PartitionDirContents};
@@ -171,7 +172,7 @@ impl PartitionOpener {
         entry: &PartitionEntry,
     ) -> Call<OpenReport, ControlError> {
         let dir = self.dir.partition_dir(entry.id);
-        // The storage layer creates missing directories only below `Place::root`. If the
+        // The storage layer creates missing directories only below `Location::root`. If the
         // partition's directory must already exist, that root is therefore set to `dir` itself, so
         // that opening fails instead of creating the directory.
         let was_created = model.was_directory_created(entry.incarnation);
@@ -182,7 +183,7 @@ impl PartitionOpener {
         // A topic that has merely lost its only directory so far still creates its other ones.
         let bare = self.bare_mount_points(model).above(&dir, model, &[]);
         let must_exist = was_created || bare.is_some_and(|bare| Some(bare) != dir.parent());
-        let location = Place {
+        let location = Location {
             root: if must_exist { dir.clone() } else { self.dir.root().to_owned() },
             dir,
             partition_id: entry.id.partition,
@@ -327,7 +328,7 @@ impl PartitionOpener {
         &self,
         entry: &PartitionEntry,
         report: &OpenReport,
-    ) -> Follow {
+    ) -> TopicSettings {
         let (mut topic_state, PartitionId { stream, topic, .. }) =
             (entry.retention_and_groups.clone(), entry.id);
         let is_newer =
@@ -361,7 +362,7 @@ impl PartitionOpener {
         &self,
         model: &CatalogModel,
         id: PartitionId,
-        topic_state: &Follow,
+        topic_state: &TopicSettings,
     ) {
         if let Some(options) = model.topic_options(id.stream, id.topic) {
             let mut policy = options.apply_to_policy(self.settings.base_partition_policy);
@@ -370,7 +371,7 @@ impl PartitionOpener {
                 model.is_topic_listed_in_newer_catalog(id.stream, id.topic);
             retry_while_busy(|| self.shards.set_policy(id, policy));
         }
-        retry_while_busy(|| self.shards.follow(id, topic_state.clone()));
+        retry_while_busy(|| self.shards.set_topic_settings(id, topic_state.clone()));
     }
 
     /// Whether the data of incarnation `found` is obsolete: it is older than the incarnation of

@@ -80,7 +80,7 @@ fn types_of_other_crates_are_re_exported() {
         replication::LogBounds,
         stats::ConsumerLag,
         stats::Counts,
-        stats::Figures,
+        stats::LogSize,
         stats::OpenDamage,
         stats::OpenReport,
         stats::PartitionStats,

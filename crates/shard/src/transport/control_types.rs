@@ -148,4 +148,4 @@ pub struct Deferred {
 
 /// A callback with which a shard requests work, such as opening a deferred partition. It must not
 /// block.
-pub type Bell = Arc<dyn Fn() + Send + Sync>;
+pub type WorkCallback = Arc<dyn Fn() + Send + Sync>;

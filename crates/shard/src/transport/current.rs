@@ -31,7 +31,7 @@ pub(crate) trait PollMailbox {
 /// The runtime should call this between any two tasks. Otherwise a busy shard would notice such
 /// work only when the runtime next processes I/O. It takes a few nanoseconds if nothing has
 /// arrived, and does nothing if this thread has no shard.
-pub fn glance() {
+pub fn poll_own_mailbox() {
     // Clone the shard to end the borrow, because polling it calls wakers, which run arbitrary code.
     let shard = CURRENT_SHARD
         .with_borrow(|current| current.as_ref().map(|current| Rc::clone(&current.shard)));

@@ -2,7 +2,7 @@
 //!
 //! A runtime notices a wake-up from another thread only when it processes I/O, which a busy shard
 //! does late. The responding thread therefore does not call the task's waker. It pushes the waker
-//! into a queue of the task's shard, which checks that queue after each task ([`crate::glance`])
+//! into a queue of the task's shard, which checks that queue after each task ([`crate::poll_own_mailbox`])
 //! and calls the waker itself. A sleeping shard is woken by its mailbox's protocol
 //! ([`crate::transport::wake`]).
 //!

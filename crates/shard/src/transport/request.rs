@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use corelog_storage::{
-    Ack, AdmittedBatch, Answer, Appended, ConsumerKey, Cut, Figures, JournalConfig, LogBounds,
-    LogConfig, OpenReport, Place, Policy, PollQuery, Recovered, Replay, Retention, Run, Snapshot,
-    Trimmed, Watermarks,
+    Ack, AdmittedBatch, AppendResponder, Appended, ConsumerKey, Cut, JournalConfig, Location,
+    LogBounds, LogConfig, LogSize, OpenReport, Policy, PollQuery, Recovered, Replay, Retention,
+    Run, Snapshot, Trimmed, Watermarks,
 };
 
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
 use crate::placement::PartitionId;
 use crate::timing::{RequestTimer, SampledRequestStart, Took};
-use crate::transport::control_types::{Bell, CloseReport, Deferred, Scope, ShardStats};
+use crate::transport::control_types::{CloseReport, Deferred, Scope, ShardStats, WorkCallback};
 use crate::transport::records::Records;
 use crate::transport::reply::ReplySender;
 
@@ -45,10 +45,10 @@ pub(crate) enum Request {
     },
     StorageUsage {
         scope: Scope,
-        reply: ReplySender<Vec<(PartitionId, Figures)>, ControlError>,
+        reply: ReplySender<Vec<(PartitionId, LogSize)>, ControlError>,
     },
     CachedStorageUsage {
-        reply: ReplySender<Vec<(PartitionId, Figures)>, ControlError>,
+        reply: ReplySender<Vec<(PartitionId, LogSize)>, ControlError>,
     },
     ShutDown {
         reply: ReplySender<CloseReport, ControlError>,
@@ -56,7 +56,7 @@ pub(crate) enum Request {
     /// The caller has dropped the poll that uses this reply slot.
     PollCancelled(u32),
     Journal(Box<JournalRequest>),
-    DeferPartitionOpens(Box<(Vec<Deferred>, Bell)>, ReplySender<(), ControlError>),
+    DeferPartitionOpens(Box<(Vec<Deferred>, WorkCallback)>, ReplySender<(), ControlError>),
     ListPartitionsToOpen(ReplySender<Vec<PartitionId>, ControlError>),
     FinishDeferredOpen(PartitionId),
 }
@@ -76,7 +76,7 @@ pub(crate) enum JournalRequest {
     RegisterReplays(Vec<(u64, Replay)>, ReplySender<(), ControlError>),
     Create(JournalConfig, ReplySender<(), ControlError>),
     Start(ReplySender<(), ControlError>),
-    EnableOnDemand(Bell, ReplySender<(), ControlError>),
+    EnableOnDemand(WorkCallback, ReplySender<(), ControlError>),
     DiscardIncarnation(u64),
 }
 
@@ -189,14 +189,14 @@ pub(crate) enum PartitionOp {
         reply: ReplySender<LogBounds, ControlError>,
     },
     /// Updates the partition's topic settings. It has no response.
-    SetTopicSettings(Follow),
+    SetTopicSettings(TopicSettings),
     /// Sets the partition's policy. It has no response.
     SetPolicy(Policy),
 }
 
 /// The topic settings that apply to a partition. They are sent to it whenever they change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Follow {
+pub struct TopicSettings {
     /// The retention rule for the topic's messages.
     pub retention: Retention,
     /// The ids of the existing consumer groups.
@@ -211,7 +211,7 @@ pub struct Follow {
 /// A request to open a partition.
 pub(crate) struct OpenRequest {
     pub(crate) partition: PartitionId,
-    pub(crate) location: Place,
+    pub(crate) location: Location,
     pub(crate) config: LogConfig,
     pub(crate) source: OpenSource,
     pub(crate) reply: ReplySender<OpenReport, ControlError>,
@@ -325,8 +325,8 @@ pub(crate) struct AppendReply {
     pub(crate) run: Option<Run>,
 }
 
-impl Answer for AppendReply {
-    fn answer(self, result: Result<Appended, corelog_storage::AppendError>) {
+impl AppendResponder for AppendReply {
+    fn respond(self, result: Result<Appended, corelog_storage::AppendError>) {
         if let (Some(timer), true) = (self.timer, result.is_ok()) {
             timer.report_latency(Took::Append(self.ack));
         }

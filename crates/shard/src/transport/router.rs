@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use corelog_storage::{
-    Figures, LogConfig, OpenReport, Place, Policy, Scratch, Trimmed, Watermarks,
+    Location, LogConfig, LogSize, OpenReport, Policy, Scratch, Trimmed, Watermarks,
 };
 
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
@@ -20,7 +20,7 @@ use crate::transport::reply::{
     Call, CallAndReply, CancelCallback, ReplySender, ReplyTable, ReplyTables,
 };
 use crate::transport::request::{
-    Follow, OpenRequest, OpenSource, PartitionOp, Request, StatsDetail,
+    OpenRequest, OpenSource, PartitionOp, Request, StatsDetail, TopicSettings,
 };
 use crate::transport::watchdog::Watchdog;
 
@@ -46,7 +46,7 @@ pub struct Shards {
 
 /// One shard's receiving endpoint of [`Shards`]. Move it to the shard's thread and build a
 /// [`crate::Shard`] from it there. Dropping it instead closes the shard.
-pub struct Seat {
+pub struct ShardEndpoint {
     pub(crate) inbox: Receiver<Request>,
     pub(crate) handle: Arc<ShardHandle>,
     pub(crate) limits: ShardLimits,
@@ -94,7 +94,7 @@ pub(crate) struct ShardHandle {
     pub(super) journal_read_replies: Arc<ReplyTable<corelog_storage::Recovered, ControlError>>,
     pub(super) partitions_to_open_replies: Arc<ReplyTable<Vec<PartitionId>, ControlError>>,
     stats_replies: Arc<ReplyTable<ShardStats, ControlError>>,
-    storage_usage_replies: Arc<ReplyTable<Vec<(PartitionId, Figures)>, ControlError>>,
+    storage_usage_replies: Arc<ReplyTable<Vec<(PartitionId, LogSize)>, ControlError>>,
     shutdown_replies: Arc<ReplyTable<CloseReport, ControlError>>,
     /// Every table above, for closing them.
     reply_tables: ReplyTables,
@@ -102,17 +102,21 @@ pub(crate) struct ShardHandle {
 
 impl Shards {
     /// Creates `count` shards (at least one), each with these `limits`. Returns their handle and
-    /// one `Seat` per shard, in index order.
-    pub fn new(count: usize, limits: &ShardLimits) -> (Shards, Vec<Seat>) {
+    /// one `ShardEndpoint` per shard, in index order.
+    pub fn new(count: usize, limits: &ShardLimits) -> (Shards, Vec<ShardEndpoint>) {
         Self::with_clock(count, limits, None)
     }
 
     /// As [`Shards::new`], but request latencies are measured with the clock `ticks`.
-    pub fn timed(count: usize, limits: &ShardLimits, ticks: Ticks) -> (Shards, Vec<Seat>) {
+    pub fn timed(count: usize, limits: &ShardLimits, ticks: Ticks) -> (Shards, Vec<ShardEndpoint>) {
         Self::with_clock(count, limits, Some(ticks))
     }
 
-    fn with_clock(count: usize, limits: &ShardLimits, ticks: Option<Ticks>) -> (Shards, Vec<Seat>) {
+    fn with_clock(
+        count: usize,
+        limits: &ShardLimits,
+        ticks: Option<Ticks>,
+    ) -> (Shards, Vec<ShardEndpoint>) {
         let (handles, inboxes): (Vec<_>, Vec<_>) =
             (0..count.max(1)).map(|index| ShardHandle::new(index, limits, ticks)).unzip();
         let shards = Shards {
@@ -121,17 +125,17 @@ impl Shards {
             devices: Default::default(),
             snapshot_barrier: Arc::default(),
         };
-        let seats = inboxes
+        let endpoints = inboxes
             .into_iter()
             .zip(shards.handles.iter())
-            .map(|(inbox, handle)| Seat {
+            .map(|(inbox, handle)| ShardEndpoint {
                 inbox,
                 handle: Arc::clone(handle),
                 limits: limits.clone(),
                 shards: shards.clone(),
             })
             .collect();
-        (shards, seats)
+        (shards, endpoints)
     }
 
     /// The number of shards.
@@ -149,7 +153,7 @@ impl Shards {
     pub fn open(
         &self,
         partition: PartitionId,
-        place: Place,
+        place: Location,
         config: LogConfig,
     ) -> Call<OpenReport, ControlError> {
         self.open_as(partition, place, config, false)
@@ -160,7 +164,7 @@ impl Shards {
     pub fn open_as(
         &self,
         partition: PartitionId,
-        location: Place,
+        location: Location,
         config: LogConfig,
         is_lost: bool,
     ) -> Call<OpenReport, ControlError> {
@@ -215,13 +219,17 @@ impl Shards {
     /// # Errors
     /// `Busy` if the mailbox is full: call again. A partition that is not being served discards the
     /// settings.
-    pub fn follow(&self, partition: PartitionId, follow: Follow) -> Result<(), Unavailable> {
+    pub fn set_topic_settings(
+        &self,
+        partition: PartitionId,
+        settings: TopicSettings,
+    ) -> Result<(), Unavailable> {
         self.send_without_reply(
             partition,
             Request::PartitionOp(
                 partition,
                 self.deletion_epoch(),
-                PartitionOp::SetTopicSettings(follow),
+                PartitionOp::SetTopicSettings(settings),
             ),
         )
     }
@@ -301,7 +309,7 @@ impl Shards {
         &self,
         index: usize,
         scope: Scope,
-    ) -> Call<Vec<(PartitionId, Figures)>, ControlError> {
+    ) -> Call<Vec<(PartitionId, LogSize)>, ControlError> {
         let handle = &self.handles[index];
         handle.call(&handle.storage_usage_replies, None, &MailboxRoute, |reply| {
             Request::StorageUsage { scope, reply }
@@ -314,7 +322,7 @@ impl Shards {
     ///
     /// # Panics
     /// When there is no such shard.
-    pub fn known_figures(&self, index: usize) -> Call<Vec<(PartitionId, Figures)>, ControlError> {
+    pub fn known_figures(&self, index: usize) -> Call<Vec<(PartitionId, LogSize)>, ControlError> {
         let handle = &self.handles[index];
         handle.call(&handle.storage_usage_replies, None, &MailboxRoute, |reply| {
             Request::CachedStorageUsage { reply }
@@ -411,7 +419,7 @@ impl RequestRoute for MailboxRoute {
     }
 }
 
-impl Seat {
+impl ShardEndpoint {
     /// Fails all calls with `Closed` and drops the queued requests. The queue would otherwise keep
     /// their batches in memory until the last client is dropped.
     pub(crate) fn close(&self) {
@@ -420,7 +428,7 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for ShardEndpoint {
     fn drop(&mut self) {
         self.close();
     }

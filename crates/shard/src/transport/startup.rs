@@ -8,7 +8,7 @@ use corelog_storage::{JournalConfig, Recovered, Replay};
 
 use crate::error::{ControlError, Unavailable};
 use crate::placement::PartitionId;
-use crate::transport::control_types::{Bell, Deferred};
+use crate::transport::control_types::{Deferred, WorkCallback};
 use crate::transport::reply::{Call, ReplySender};
 use crate::transport::request::{JournalRequest, Request};
 use crate::transport::router::{MailboxRoute, Shards};
@@ -36,9 +36,9 @@ impl Shards {
 
     /// Puts the journal of shard `index` into automatic mode, in which batches go through the
     /// journal only when that is estimated to be cheaper than writing them to their segments. The
-    /// journal calls `bell` to request that its file be created.
-    pub fn automate_journal(&self, index: usize, bell: Bell) -> Call<(), ControlError> {
-        self.send_journal_request(index, |reply| JournalRequest::EnableOnDemand(bell, reply))
+    /// journal calls `callback` to request that its file be created.
+    pub fn automate_journal(&self, index: usize, callback: WorkCallback) -> Call<(), ControlError> {
+        self.send_journal_request(index, |reply| JournalRequest::EnableOnDemand(callback, reply))
     }
 
     /// Creates the journal of shard `index`.
@@ -64,16 +64,16 @@ impl Shards {
     }
 
     /// Registers `partitions` of shard `index` to be opened on first use. The first request to each
-    /// partition calls `bell` on the shard's thread, to ask for it to be opened. Requests then wait
+    /// partition calls `callback` on the shard's thread, to ask for it to be opened. Requests then wait
     /// until [`Shards::admit`] is called or the partition is closed.
     pub fn defer(
         &self,
         index: usize,
         partitions: Vec<Deferred>,
-        bell: Bell,
+        callback: WorkCallback,
     ) -> Call<(), ControlError> {
         let handle = self.handle(index);
-        let request = |reply| Request::DeferPartitionOpens(Box::new((partitions, bell)), reply);
+        let request = |reply| Request::DeferPartitionOpens(Box::new((partitions, callback)), reply);
         handle.call(&handle.control_replies, None, &MailboxRoute, request)
     }
 

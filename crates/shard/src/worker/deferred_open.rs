@@ -10,7 +10,7 @@ use corelog_io::{Clock, Platform};
 
 use crate::error::Unavailable;
 use crate::placement::PartitionId;
-use crate::transport::control_types::{Bell, Deferred, Scope};
+use crate::transport::control_types::{Deferred, Scope, WorkCallback};
 use crate::transport::records::Lend;
 use crate::transport::request::PartitionOp;
 use crate::worker::shard::{DiskBytesOf, ShardState};
@@ -39,7 +39,7 @@ pub(crate) enum LogContents {
 pub(crate) struct UnopenedPartitions {
     entries: RefCell<BTreeMap<PartitionId, UnopenedPartition>>,
     partitions_to_open: RefCell<Vec<PartitionId>>,
-    on_open_request: RefCell<Option<Bell>>,
+    on_open_request: RefCell<Option<WorkCallback>>,
 }
 
 impl UnopenedPartitions {
@@ -51,7 +51,7 @@ impl UnopenedPartitions {
         self.entries.borrow().contains_key(&id)
     }
 
-    pub(crate) fn defer_opening(&self, partitions: Vec<Deferred>, open_callback: Bell) {
+    pub(crate) fn defer_opening(&self, partitions: Vec<Deferred>, open_callback: WorkCallback) {
         self.on_open_request.replace(Some(open_callback));
         let mut entries = self.entries.borrow_mut();
         for Deferred { partition, is_empty } in partitions {

@@ -47,8 +47,8 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 journal.start();
                 reply.send(Ok(()));
             }
-            JournalRequest::EnableOnDemand(bell, reply) => {
-                journal.automate(move || bell());
+            JournalRequest::EnableOnDemand(callback, reply) => {
+                journal.automate(move || callback());
                 reply.send(Ok(()));
             }
             JournalRequest::DiscardIncarnation(incarnation) => journal.forget(incarnation),

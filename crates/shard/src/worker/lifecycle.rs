@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use corelog_io::task::boxed;
 use corelog_io::{Clock, Platform, sort};
-use corelog_storage::{CloseError, LogConfig, OpenReport, Partition, Place};
+use corelog_storage::{CloseError, Location, LogConfig, OpenReport, Partition};
 
 use crate::error::{ControlError, FailureReason, PartitionFailure, Unavailable};
 use crate::panics::catch_panic_async;
@@ -74,7 +74,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
 
     pub(crate) async fn open_all(
         self: &Rc<Self>,
-        partitions: Vec<(PartitionId, Place, LogConfig)>,
+        partitions: Vec<(PartitionId, Location, LogConfig)>,
     ) -> Vec<(PartitionId, Result<OpenReport, ControlError>)> {
         let count = partitions.len();
         let done = Rc::new(RefCell::new(Vec::with_capacity(count)));
@@ -129,7 +129,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     async fn open_partition(
         self: &Rc<Self>,
         id: PartitionId,
-        location: Place,
+        location: Location,
         config: LogConfig,
         source: OpenSource,
     ) -> Result<OpenReport, ControlError> {

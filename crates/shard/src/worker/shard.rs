@@ -17,7 +17,7 @@ use corelog_io::store::ObjectStore;
 use corelog_io::task::then;
 use corelog_io::{Clock, Disk, Platform, Spawn};
 use corelog_storage::{
-    Fault, Journal, LogConfig, OpenReport, Ownership, Place, Shared, SharedLimits, TierConfig,
+    Fault, Journal, Location, LogConfig, OpenReport, Ownership, Shared, SharedLimits, TierConfig,
 };
 
 use crate::error::{
@@ -33,7 +33,9 @@ use crate::transport::records::Lend;
 use crate::transport::remote_wake::wake_ignoring_panic;
 use crate::transport::reply::ReplySender;
 use crate::transport::request::{AppendReply, OpenRequest, PartitionOp, Request};
-use crate::transport::router::{MailboxRoute, RequestRoute, Seat, ShardHandle, Undelivered};
+use crate::transport::router::{
+    MailboxRoute, RequestRoute, ShardEndpoint, ShardHandle, Undelivered,
+};
 use crate::worker::call_order::{HeldRequests, depends_on_appends};
 use crate::worker::deferred_open::UnopenedPartitions;
 use crate::worker::deletion_epoch::DeletedPartitionIds;
@@ -54,7 +56,7 @@ pub struct Shard<P: Platform, L: Lend<DiskBytesOf<P>>> {
 }
 
 pub(crate) struct ShardState<P: Platform, L> {
-    pub(crate) endpoint: Seat,
+    pub(crate) endpoint: ShardEndpoint,
     pub(crate) shared_storage: Shared<P>,
     pub(crate) buffer_lender: L,
     pub(crate) partitions: RefCell<Partitions<P>>,
@@ -92,25 +94,25 @@ pub(crate) struct MailboxDrainStats {
 }
 
 impl<P: Platform, L: Lend<DiskBytesOf<P>>> Shard<P, L> {
-    /// Creates the shard for the endpoint `seat`, on the calling thread. Its partitions share
+    /// Creates the shard for the endpoint `endpoint`, on the calling thread. Its partitions share
     /// `limits`.
-    pub fn new(seat: Seat, platform: P, lender: L, limits: SharedLimits) -> Self {
-        Self::with_observer(seat, platform, lender, limits, None)
+    pub fn new(endpoint: ShardEndpoint, platform: P, lender: L, limits: SharedLimits) -> Self {
+        Self::with_observer(endpoint, platform, lender, limits, None)
     }
 
     /// As [`Shard::new`], with an observer that receives latencies and events.
     pub fn observed(
-        seat: Seat,
+        endpoint: ShardEndpoint,
         platform: P,
         lender: L,
         limits: SharedLimits,
         observer: Rc<dyn Observer>,
     ) -> Self {
-        Self::with_observer(seat, platform, lender, limits, Some(observer))
+        Self::with_observer(endpoint, platform, lender, limits, Some(observer))
     }
 
     fn with_observer(
-        endpoint: Seat,
+        endpoint: ShardEndpoint,
         platform: P,
         lender: L,
         limits: SharedLimits,
@@ -182,7 +184,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> Shard<P, L> {
     /// failure. The others are not affected.
     pub async fn open_all(
         &self,
-        partitions: Vec<(PartitionId, Place, LogConfig)>,
+        partitions: Vec<(PartitionId, Location, LogConfig)>,
     ) -> Vec<(PartitionId, Result<OpenReport, ControlError>)> {
         self.state.open_all(partitions).await
     }
@@ -540,11 +542,11 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 partition.set_repair_source(source);
                 reply.send(Ok(partition.bounds()));
             }),
-            PartitionOp::SetTopicSettings(follow) => catch_panic(|| {
-                partition.keep_groups(&follow.groups, follow.next_group);
-                partition.set_group_settings(&follow.group_settings);
+            PartitionOp::SetTopicSettings(settings) => catch_panic(|| {
+                partition.keep_groups(&settings.groups, settings.next_group);
+                partition.set_group_settings(&settings.group_settings);
             })
-            .map(|()| self.set_retention(id, follow.retention)),
+            .map(|()| self.set_retention(id, settings.retention)),
             PartitionOp::SetPolicy(policy) => catch_panic(|| partition.set_policy(policy)),
             PartitionOp::Watermarks { reply } => {
                 catch_panic(|| partition.visible_watermarks()).map(|marks| reply.send(Ok(marks)))

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_io::{Clock, Platform, sort};
-use corelog_storage::Figures;
+use corelog_storage::LogSize;
 
 use crate::error::{ControlError, Unavailable};
 use crate::panics::catch_panic_async;
@@ -28,7 +28,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     pub(crate) fn serve_usage(
         self: &Rc<Self>,
         scope: Scope,
-        reply: ReplySender<Vec<(PartitionId, Figures)>, ControlError>,
+        reply: ReplySender<Vec<(PartitionId, LogSize)>, ControlError>,
     ) {
         let unopened = self.unopened_partitions.ids_in_scope(scope, LogContents::Unknown);
         if unopened.is_empty() {
@@ -47,7 +47,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     fn serve_usage_without_opening(
         self: &Rc<Self>,
         scope: Scope,
-        reply: ReplySender<Vec<(PartitionId, Figures)>, ControlError>,
+        reply: ReplySender<Vec<(PartitionId, LogSize)>, ControlError>,
     ) {
         let state = Rc::clone(self);
         let partitions = self.partitions.borrow();
@@ -85,7 +85,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     /// wait for unknown segment sizes is bounded, so a slow disk delays the response only briefly.
     pub(crate) fn serve_cached_usage(
         self: &Rc<Self>,
-        reply: ReplySender<Vec<(PartitionId, Figures)>, ControlError>,
+        reply: ReplySender<Vec<(PartitionId, LogSize)>, ControlError>,
     ) {
         let state = Rc::clone(self);
         self.spawn(async move {
@@ -105,7 +105,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         });
     }
 
-    async fn collect_cached_usage(&self) -> Vec<(PartitionId, Figures)> {
+    async fn collect_cached_usage(&self) -> Vec<(PartitionId, LogSize)> {
         let mut ids = self.partitions.borrow().ids();
         let empty_deferred = self.unopened_partitions.ids_in_scope(Scope::All, LogContents::Empty);
         ids.extend(&empty_deferred);
@@ -138,8 +138,8 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
 }
 
 /// The usage of a partition that has never been used.
-fn empty_usage(id: PartitionId) -> (PartitionId, Figures) {
-    let mut usage = Figures::default();
+fn empty_usage(id: PartitionId) -> (PartitionId, LogSize) {
+    let mut usage = LogSize::default();
     usage.segments = 1;
     (id, usage)
 }

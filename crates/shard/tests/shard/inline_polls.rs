@@ -19,8 +19,8 @@ const CONSUMER: ConsumerKey = ConsumerKey::numbered(1);
 fn run_with_shard_context(test: impl AsyncFnOnce(ShardContext<SimPlatform, CopyOut>)) {
     let sim = Sim::new(1);
     sim.run(async {
-        let (_shards, mut seats) = Shards::new(1, &ShardLimits::default());
-        let shard = shard(seats.remove(0), &sim);
+        let (_shards, mut endpoints) = Shards::new(1, &ShardLimits::default());
+        let shard = shard(endpoints.remove(0), &sim);
         shard.open_all(vec![(id(0), location_of(id(0)), config())]).await;
         let context = shard.context(&ClientLimits::default());
         context.append(id(0), batch(0..10), Ack::Written).await.unwrap();

@@ -11,7 +11,9 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 
 use corelog_io::sim::Sim;
-use corelog_shard::{ClientLimits, PollError, ShardLimits, Shards, WatermarksCall, glance};
+use corelog_shard::{
+    ClientLimits, PollError, ShardLimits, Shards, WatermarksCall, poll_own_mailbox,
+};
 
 #[derive(Default)]
 struct WakeCounter(AtomicUsize);
@@ -63,8 +65,8 @@ fn a_mailbox_poll_serves_a_limited_number_of_requests_and_wakes_the_main_loop_fo
     let sim = Sim::new(1);
     sim.run(async {
         let limits = ShardLimits { run_requests: 2, ..ShardLimits::default() };
-        let (shards, mut seats) = Shards::new(1, &limits);
-        let mut run = pin!(shard(seats.remove(0), &sim).run());
+        let (shards, mut endpoints) = Shards::new(1, &limits);
+        let mut run = pin!(shard(endpoints.remove(0), &sim).run());
         let loop_wakes = Arc::new(WakeCounter::default());
         assert!(poll(run.as_mut(), &loop_wakes).is_pending());
         let client = shards.client(&ClientLimits::default());
@@ -76,7 +78,7 @@ fn a_mailbox_poll_serves_a_limited_number_of_requests_and_wakes_the_main_loop_fo
         // I/O.
         assert_eq!(loop_wakes.count(), 1);
         assert!(poll(Pin::new(&mut call), &call_wakes).is_pending());
-        glance();
+        poll_own_mailbox();
         let result = poll(Pin::new(&mut call), &call_wakes);
         assert!(matches!(result, Poll::Ready(Err(PollError::UnknownPartition(_)))), "{result:?}");
         assert_eq!(loop_wakes.count(), 1, "the main loop has nothing to do");
@@ -86,13 +88,13 @@ fn a_mailbox_poll_serves_a_limited_number_of_requests_and_wakes_the_main_loop_fo
             calls.retain_mut(|call| poll(Pin::new(call), &call_wakes).is_pending());
             calls.len()
         };
-        glance();
+        poll_own_mailbox();
         assert_eq!(
             (waiting(), loop_wakes.count()),
             (3, 2),
             "two are served, and the loop is woken"
         );
-        glance();
+        poll_own_mailbox();
         assert_eq!((waiting(), loop_wakes.count()), (3, 2), "the rest is left to the main loop");
         assert!(poll(run.as_mut(), &loop_wakes).is_pending());
     });
@@ -102,8 +104,8 @@ fn a_mailbox_poll_serves_a_limited_number_of_requests_and_wakes_the_main_loop_fo
 fn a_task_on_a_shard_is_woken_by_that_shard_not_by_the_responding_thread() {
     let sim = Sim::new(1);
     sim.run(async {
-        let (shards, mut seats) = Shards::new(2, &ShardLimits::default());
-        let mut run = Box::pin(shard(seats.remove(0), &sim).run());
+        let (shards, mut endpoints) = Shards::new(2, &ShardLimits::default());
+        let mut run = Box::pin(shard(endpoints.remove(0), &sim).run());
         let (loop_wakes, task_wakes) =
             (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
         assert!(poll(run.as_mut(), &loop_wakes).is_pending());
@@ -112,7 +114,7 @@ fn a_task_on_a_shard_is_woken_by_that_shard_not_by_the_responding_thread() {
         on_other_thread(|| shards.fail_all(1));
         assert_eq!(task_wakes.count(), 0, "woken by the thread that answered");
         assert_eq!(loop_wakes.count(), 1, "the shard may sleep");
-        glance();
+        poll_own_mailbox();
         assert_eq!(task_wakes.count(), 2);
         assert_all_closed(calls);
         drop(run);
@@ -123,8 +125,8 @@ fn a_task_on_a_shard_is_woken_by_that_shard_not_by_the_responding_thread() {
 fn a_sleeping_shard_delivers_queued_wake_ups_when_it_next_runs() {
     let sim = Sim::new(1);
     sim.run(async {
-        let (shards, mut seats) = Shards::new(2, &ShardLimits::default());
-        let mut run = pin!(shard(seats.remove(0), &sim).run());
+        let (shards, mut endpoints) = Shards::new(2, &ShardLimits::default());
+        let mut run = pin!(shard(endpoints.remove(0), &sim).run());
         let (loop_wakes, task_wakes) =
             (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
         assert!(poll(run.as_mut(), &loop_wakes).is_pending());
@@ -143,8 +145,8 @@ fn the_responding_thread_wakes_a_task_if_the_wake_queue_is_full_or_closed() {
     sim.run(async {
         // Each mailbox holds one request, and each wake queue holds one waker.
         let limits = ShardLimits { mailbox_requests: 1, ..ShardLimits::default() };
-        let (shards, mut seats) = Shards::new(4, &limits);
-        let mut run = Box::pin(shard(seats.remove(0), &sim).run());
+        let (shards, mut endpoints) = Shards::new(4, &limits);
+        let mut run = Box::pin(shard(endpoints.remove(0), &sim).run());
         let (loop_wakes, task_wakes) =
             (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
         assert!(poll(run.as_mut(), &loop_wakes).is_pending());

@@ -21,10 +21,11 @@ fn a_shard_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
     let sim = Sim::new(1);
     sim.run(async {
         let limits = ShardLimits { mailbox_requests: 1, ..ShardLimits::default() };
-        let (shards, seats) = Shards::new(2, &limits);
+        let (shards, endpoints) = Shards::new(2, &limits);
         let owned_by = |shard| (0..).map(id).find(|id| shards.owner(*id) == shard).unwrap();
         let (own, other) = (owned_by(0), owned_by(1));
-        let mut both: Vec<_> = seats.into_iter().map(|seat| shard(seat, &sim)).collect();
+        let mut both: Vec<_> =
+            endpoints.into_iter().map(|endpoint| shard(endpoint, &sim)).collect();
         for (shard, partition) in both.iter().zip([own, other]) {
             let opened = shard.open_all(vec![(partition, location_of(partition), config())]).await;
             assert!(opened[0].1.is_ok());
@@ -76,8 +77,8 @@ fn a_shutdown_request_that_another_task_takes_from_the_mailbox_stops_the_main_lo
     for seed in 0..20 {
         let sim = Sim::new(seed);
         sim.run(async {
-            let (shards, seats) = Shards::new(1, &ShardLimits::default());
-            let shard = shard(seats.into_iter().next().unwrap(), &sim);
+            let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
+            let shard = shard(endpoints.into_iter().next().unwrap(), &sim);
             let context = shard.context(&ClientLimits::default());
             sim.platform().spawn().spawn(shard.run());
             for _ in 0..3 {
@@ -94,8 +95,8 @@ fn a_shutdown_request_that_another_task_takes_from_the_mailbox_stops_the_main_lo
 fn tasks_spawned_through_a_shard_context_run_on_its_shard() {
     let sim = Sim::new(2);
     sim.run(async {
-        let (shards, seats) = Shards::new(1, &ShardLimits::default());
-        let shard = shard(seats.into_iter().next().unwrap(), &sim);
+        let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
+        let shard = shard(endpoints.into_iter().next().unwrap(), &sim);
         shard.open_all(vec![(id(0), location_of(id(0)), config())]).await;
         let context = shard.context(&ClientLimits::default());
         sim.platform().spawn().spawn(shard.run());
@@ -143,10 +144,10 @@ fn leases_are_returned_whichever_thread_drops_the_poll_result() {
     sim.run(async {
         let outstanding = Arc::new(AtomicUsize::new(0));
         let lent = || outstanding.load(Ordering::Relaxed);
-        let (shards, seats) = Shards::new(1, &ShardLimits::default());
-        let seat = seats.into_iter().next().unwrap();
+        let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
+        let endpoint = endpoints.into_iter().next().unwrap();
         let lender = LeaseCountingLender(Arc::clone(&outstanding));
-        let shard = Shard::new(seat, sim.platform().clone(), lender, SharedLimits::default());
+        let shard = Shard::new(endpoint, sim.platform().clone(), lender, SharedLimits::default());
         shard.open_all(vec![(id(0), location_of(id(0)), config())]).await;
         sim.platform().spawn().spawn(shard.run());
         let client = shards.client(&ClientLimits::default());

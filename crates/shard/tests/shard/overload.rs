@@ -10,17 +10,17 @@ use corelog_storage::Ack;
 
 /// Creates a shard with a mailbox for `requests` requests. It is not running yet, so the mailbox
 /// fills.
-fn shard_with_mailbox_capacity(requests: usize) -> (Shards, corelog_shard::Seat) {
+fn shard_with_mailbox_capacity(requests: usize) -> (Shards, corelog_shard::ShardEndpoint) {
     let limits = ShardLimits { mailbox_requests: requests, ..ShardLimits::default() };
-    let (shards, seats) = Shards::new(1, &limits);
-    (shards, seats.into_iter().next().unwrap())
+    let (shards, endpoints) = Shards::new(1, &limits);
+    (shards, endpoints.into_iter().next().unwrap())
 }
 
 #[test]
 fn a_full_mailbox_returns_busy_immediately_and_stores_nothing() {
     let sim = Sim::new(1);
     sim.run(async {
-        let (shards, seat) = shard_with_mailbox_capacity(3);
+        let (shards, endpoint) = shard_with_mailbox_capacity(3);
         let client = shards.client(&ClientLimits::default());
         let open = shards.open(id(0), location_of(id(0)), config());
         let first = client.append(id(0), batch([1]), Ack::Durable);
@@ -33,7 +33,7 @@ fn a_full_mailbox_returns_busy_immediately_and_stores_nothing() {
             assert!(matches!(client.flush(id(0), Ack::Durable).await, Err(AppendError::Busy)));
         }
         assert_eq!(client.in_flight().0, 2, "what was refused is not in flight");
-        sim.platform().spawn().spawn(shard(seat, &sim).run());
+        sim.platform().spawn().spawn(shard(endpoint, &sim).run());
         open.await.unwrap();
         let last = client.append(id(0), batch([4]), Ack::Durable);
         // The first two appends arrived while the partition was being opened, and keep their order.
@@ -53,8 +53,8 @@ fn a_producers_appends_stay_in_order_when_some_are_refused_as_busy() {
         let sim = Sim::new(seed);
         let mut rng = Rng::new(seed);
         sim.run(async {
-            let (shards, seat) = shard_with_mailbox_capacity(2);
-            sim.platform().spawn().spawn(shard(seat, &sim).run());
+            let (shards, endpoint) = shard_with_mailbox_capacity(2);
+            sim.platform().spawn().spawn(shard(endpoint, &sim).run());
             shards.open(id(0), location_of(id(0)), config()).await.unwrap();
             let client = shards.client(&ClientLimits::default());
             let mut producer = client.producer(id(0));
@@ -115,7 +115,7 @@ fn requests_and_bytes_in_flight_are_limited_per_client_and_per_shard() {
         polls_in_flight: 2,
         ..ShardLimits::default()
     };
-    let (shards, seats) = Shards::new(1, &limits);
+    let (shards, endpoints) = Shards::new(1, &limits);
     let append = |client: &corelog_shard::Client| client.append(id(0), batch([1]), Ack::Appended);
     let busy = |call: &corelog_shard::AppendCall| matches!(call.refusal(), Some(AppendError::Busy));
 
@@ -134,7 +134,7 @@ fn requests_and_bytes_in_flight_are_limited_per_client_and_per_shard() {
     assert!(matches!(polls[2].refusal(), Some(PollError::Busy)), "the shard's polls");
 
     // Dropping the shard fails all calls and releases all their capacity.
-    drop(seats);
+    drop(endpoints);
     for client in [&one, &two, &free] {
         assert_eq!(client.in_flight(), (0, 0));
     }

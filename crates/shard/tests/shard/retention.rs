@@ -7,8 +7,8 @@ use bytes::Bytes;
 use corelog_format::{BatchBuilder, Message};
 use corelog_io::Clock;
 use corelog_io::sim::Sim;
-use corelog_shard::{Client, ClientLimits, Follow, Shards};
-use corelog_storage::{Ack, ConsumerKey, Place, Retention, RetentionWait};
+use corelog_shard::{Client, ClientLimits, Shards, TopicSettings};
+use corelog_storage::{Ack, ConsumerKey, Location, Retention, RetentionWait};
 
 /// The time within which a retention rule is promised to take effect.
 const RULE_TAKES_EFFECT_WITHIN: Duration = Duration::from_secs(1);
@@ -33,7 +33,9 @@ async fn setup_with_sealed_segments(sim: &Sim) -> (Shards, Client) {
 }
 
 fn set_retention(shards: &Shards, partition: u32, retention: Retention) {
-    shards.follow(id(partition), Follow { retention, ..Follow::default() }).unwrap();
+    shards
+        .set_topic_settings(id(partition), TopicSettings { retention, ..TopicSettings::default() })
+        .unwrap();
 }
 
 async fn start_offset(client: &Client) -> u64 {
@@ -125,7 +127,7 @@ fn a_retention_rule_is_discarded_when_its_partition_is_closed() {
             sim.clock().sleep(Duration::from_millis(3_600 + after_ms)).await;
             assert!(start_offset(&client).await > 0);
             shards.close(id(0)).await.unwrap();
-            let emptied = Place { dir: "/emptied".into(), incarnation: 2, ..location_of(id(0)) };
+            let emptied = Location { dir: "/emptied".into(), incarnation: 2, ..location_of(id(0)) };
             shards.open(id(0), emptied.clone(), config()).await.unwrap();
             for number in 0..40 {
                 client.append(id(0), large_batch(number), Ack::Durable).await.unwrap();
@@ -149,13 +151,17 @@ fn messages_that_a_consumer_group_has_not_read_are_retained_until_the_group_is_d
         let rule = Retention { expiry: Some(Duration::from_secs(1)), sealed_bytes: None };
         let reader = ConsumerKey::group(0);
         client.store_offset(id(0), reader, 20, Ack::Durable).await.unwrap();
-        let follow =
-            Follow { retention: rule, groups: [0].into(), next_group: 1, ..Follow::default() };
-        shards.follow(id(0), follow.clone()).unwrap();
+        let settings = TopicSettings {
+            retention: rule,
+            groups: [0].into(),
+            next_group: 1,
+            ..TopicSettings::default()
+        };
+        shards.set_topic_settings(id(0), settings.clone()).unwrap();
         sim.clock().sleep(4 * RULE_TAKES_EFFECT_WITHIN).await;
         let held = start_offset(&client).await;
         assert!((15..=21).contains(&held), "{held}: trimmed up to the first unread segment");
-        shards.follow(id(0), Follow { groups: [].into(), ..follow }).unwrap();
+        shards.set_topic_settings(id(0), TopicSettings { groups: [].into(), ..settings }).unwrap();
         sim.clock().sleep(RULE_TAKES_EFFECT_WITHIN).await;
         assert!(start_offset(&client).await > held);
         close_shards(&shards).await;

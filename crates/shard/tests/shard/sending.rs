@@ -14,8 +14,10 @@ use corelog_storage::Ack;
 use crate::common::*;
 
 async fn start_shard(sim: &Sim, limits: ShardLimits) -> Shards {
-    let (shards, seats) = Shards::new(1, &limits);
-    seats.into_iter().for_each(|seat| sim.platform().spawn().spawn(shard(seat, sim).run()));
+    let (shards, endpoints) = Shards::new(1, &limits);
+    endpoints
+        .into_iter()
+        .for_each(|endpoint| sim.platform().spawn().spawn(shard(endpoint, sim).run()));
     shards.open(id(0), location_of(id(0)), config()).await.unwrap();
     shards
 }
@@ -94,14 +96,14 @@ fn when_unread_responses_fill_all_reply_slots_a_send_waits_until_one_is_dropped(
 
 #[test]
 fn a_send_waiting_for_client_capacity_fails_when_its_shard_stops() {
-    let (shards, mut seats) = Shards::new(2, &ShardLimits::default());
+    let (shards, mut endpoints) = Shards::new(2, &ShardLimits::default());
     let on = |shard| (0..).map(id).find(|id| id.owner(2) == shard).unwrap();
     let client = shards.client(&limits(1, 1 << 20));
     let _stalled = client.append(on(0), batch([0]), Ack::Written);
     let mut producer = client.producer(on(1));
     let mut send = pin!(producer.send(batch([0]), Ack::Written));
     let wakes = assert_pending(send.as_mut());
-    drop(seats.pop());
+    drop(endpoints.pop());
     assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
     assert!(matches!(Sim::new(1).run(send), Err(AppendError::Closed)));
 }
@@ -180,9 +182,9 @@ fn a_large_send_on_a_slow_executor_is_not_starved() {
 fn an_unpolled_send_future_on_a_shard_blocks_only_later_sends_to_the_same_partition() {
     let sim = Sim::new(1);
     sim.run(async {
-        let (shards, mut seats) =
+        let (shards, mut endpoints) =
             Shards::new(1, &ShardLimits { appends_in_flight: 1, ..ShardLimits::default() });
-        let shard = shard(seats.remove(0), &sim);
+        let shard = shard(endpoints.remove(0), &sim);
         let context = shard.context(&ClientLimits::default());
         sim.platform().spawn().spawn(shard.run());
         for id in [id(0), id(1)] {
@@ -201,14 +203,14 @@ fn an_unpolled_send_future_on_a_shard_blocks_only_later_sends_to_the_same_partit
 
 #[test]
 fn closing_a_shard_wakes_every_waiting_send_and_releases_its_capacity() {
-    let (shards, seats) =
+    let (shards, endpoints) =
         Shards::new(1, &ShardLimits { appends_in_flight: 1, ..ShardLimits::default() });
     let clients = [(); 2].map(|()| shards.client(&ClientLimits::default()));
     let _stalled = clients[0].append(id(0), batch([0]), Ack::Written);
     let mut producers = [0, 0, 1, 1].map(|client| clients[client].producer(id(0)));
     let mut sends = producers.each_mut().map(|it| Box::pin(it.send(batch([0]), Ack::Written)));
     let wakes = sends.each_mut().map(|send| assert_pending(send.as_mut()));
-    drop(seats);
+    drop(endpoints);
     assert_eq!(wakes.map(|wakes| wakes.0.load(Ordering::Relaxed)), [1; 4]);
     assert_eq!(clients[1].in_flight(), (0, 0));
     for send in sends.into_iter().rev() {

@@ -8,7 +8,7 @@ use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_shard::{
     AppendError, Client, ClientLimits, ControlError, FailureReason, PartitionId, PollError,
-    Producer, Records, Seat, ShardLimits, Shards, Unavailable,
+    Producer, Records, ShardEndpoint, ShardLimits, Shards, Unavailable,
 };
 use corelog_storage::{Ack, OpenError};
 
@@ -98,8 +98,8 @@ fn errors_for_an_unknown_partition_contain_its_id() {
 fn a_partition_that_fails_to_open_does_not_affect_others() {
     let sim = Sim::new(4);
     sim.run(async {
-        let (shards, seats) = Shards::new(1, &ShardLimits::default());
-        let shard = shard(seats.into_iter().next().unwrap(), &sim);
+        let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
+        let shard = shard(endpoints.into_iter().next().unwrap(), &sim);
         let broken =
             sim.disk().inject(Fault::fail(errno::EACCES).of(IoOp::Open).on("/2-1/").for_ever());
         let all = (0..3).map(|n| (id(n), location_of(id(n)), config())).collect();
@@ -249,8 +249,8 @@ fn concurrent_partition_opens_are_limited() {
         for call in calls {
             call.await.unwrap();
         }
-        let (_others, seats) = Shards::new(1, &limits);
-        let other = shard(seats.into_iter().next().unwrap(), &sim);
+        let (_others, endpoints) = Shards::new(1, &limits);
+        let other = shard(endpoints.into_iter().next().unwrap(), &sim);
         sim.platform().spawn().spawn(async move {
             other.open_all((3..6).map(|n| (id(n), location_of(id(n)), config())).collect()).await;
         });
@@ -335,7 +335,7 @@ fn types_that_cross_threads_are_send_or_sync() {
     fn assert_send_sync_clone<T: Send + Sync + Clone>() {}
     assert_send_sync_clone::<Client>();
     assert_send_sync_clone::<Shards>();
-    assert_send::<Seat>();
+    assert_send::<ShardEndpoint>();
     assert_send::<Producer>();
     assert_send::<Records>();
     assert_send::<corelog_shard::AppendCall>();

@@ -31,9 +31,9 @@ fn assert_all_calls_fail_with_closed(
 ) {
     let sim = Sim::new(1);
     sim.run(async {
-        let (shards, seats) = Shards::new(1, &ShardLimits::default());
+        let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
         let client = shards.client(&ClientLimits::default());
-        let shard = shard(seats.into_iter().next().unwrap(), &sim);
+        let shard = shard(endpoints.into_iter().next().unwrap(), &sim);
         shard.open_all(vec![(id(0), location_of(id(0)), config())]).await;
         let mut run: std::pin::Pin<Box<dyn Future<Output = ()>>> = Box::pin(shard.run());
         sim.disk().inject(Fault::stall().of(IoOp::Write).for_ever());
@@ -78,12 +78,12 @@ fn the_pending_calls_of_a_leaked_shard_can_be_failed_from_outside() {
 
 #[test]
 fn dropping_a_shard_before_it_starts_fails_only_the_calls_to_that_shard() {
-    let (shards, mut seats) = Shards::new(2, &ShardLimits::default());
+    let (shards, mut endpoints) = Shards::new(2, &ShardLimits::default());
     let client = shards.client(&ClientLimits::default());
     let owned_by = |shard| (0..).map(id).find(|id| shards.owner(*id) == shard).unwrap();
     let (gone, there) = (owned_by(1), owned_by(0));
     let waiting = client.append(gone, batch([1]), Ack::Appended);
-    drop(seats.pop());
+    drop(endpoints.pop());
     assert!(matches!(waiting.wait(), Err(AppendError::Closed)));
     assert!(matches!(
         client.append(gone, batch([1]), Ack::Appended).refusal(),
@@ -181,13 +181,13 @@ fn a_panic_in_an_append_or_poll_takes_only_that_partition_out_of_service() {
     let sim = Sim::new(3);
     sim.run(async {
         let (clock_armed, lender_armed) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(false)));
-        let (shards, seats) = Shards::new(1, &ShardLimits::default());
+        let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
         let clock = PanickingClock {
             sim: sim.clock().clone(),
             panics_on_next_read: Rc::clone(&clock_armed),
         };
         let shard = Shard::new(
-            seats.into_iter().next().unwrap(),
+            endpoints.into_iter().next().unwrap(),
             PanickingPlatform { sim: sim.platform().clone(), clock },
             PanickingLender(Rc::clone(&lender_armed)),
             SharedLimits::default(),

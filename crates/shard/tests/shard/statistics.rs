@@ -191,11 +191,12 @@ fn fake_clock_ns() -> u64 {
 fn an_observer_receives_latencies_and_events() {
     let sim = Sim::new(34);
     sim.run(async {
-        let (shards, mut seats) = Shards::timed(1, &ShardLimits::default(), fake_clock_ns);
+        let (shards, mut endpoints) = Shards::timed(1, &ShardLimits::default(), fake_clock_ns);
         let (platform, recorder) = (sim.platform().clone(), Rc::new(RecordingObserver::default()));
         let observer = Rc::clone(&recorder);
         let shared_limits = SharedLimits::default();
-        let shard = Shard::observed(seats.remove(0), platform, CopyOut, shared_limits, observer);
+        let shard =
+            Shard::observed(endpoints.remove(0), platform, CopyOut, shared_limits, observer);
         sim.platform().spawn().spawn(shard.run());
         shards.open(id(0), location_of(id(0)), config()).await.unwrap();
         let client = shards.client(&limits(100, 8 << 20));

@@ -35,15 +35,15 @@ fn start_shard_threads_with(
     limits: &ShardLimits,
     spawn_tasks: impl Fn(ShardContext<SimPlatform, CopyOut>) + Clone + Send + 'static,
 ) -> (Shards, Vec<JoinHandle<()>>) {
-    let (shards, seats) = Shards::new(count, limits);
-    let threads = seats
+    let (shards, endpoints) = Shards::new(count, limits);
+    let threads = endpoints
         .into_iter()
-        .map(|seat| {
+        .map(|endpoint| {
             let (shards, spawn_tasks) = (shards.clone(), spawn_tasks.clone());
             thread::spawn(move || {
                 let sim = Sim::new(7);
                 sim.run(async {
-                    let shard = shard(seat, &sim);
+                    let shard = shard(endpoint, &sim);
                     let own =
                         (0..partitions).map(id).filter(|id| shards.owner(*id) == shard.index());
                     let own = own.map(|id| (id, location_of(id), config())).collect();

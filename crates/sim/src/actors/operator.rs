@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use corelog_format::ConsumerKind;
 use corelog_io::sim::Rng;
-use corelog_shard::Follow;
+use corelog_shard::TopicSettings;
 use corelog_storage::{Ack, Policy, Trimmed};
 
 use super::exact_trim::trim_to_random_offset;
@@ -152,9 +152,13 @@ async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
     set_deletion_pending(true);
     // A group id below `next_group` that is not in `groups` would count as permanently deleted. The
     // simulator reuses group ids, so it passes 0.
-    let follow = Follow { retention: params.retention, groups: kept.into(), ..Follow::default() };
-    let was_sent = handle.try_send_topic_settings(&follow);
-    world.log_event(&format!("p{partition} follows {follow:?}: {was_sent}"));
+    let settings = TopicSettings {
+        retention: params.retention,
+        groups: kept.into(),
+        ..TopicSettings::default()
+    };
+    let was_sent = handle.try_send_topic_settings(&settings);
+    world.log_event(&format!("p{partition} follows {settings:?}: {was_sent}"));
     if was_sent && !matches!(handle, PartitionHandle::Shardless(_)) && !params.retention.keeps_all()
     {
         part.has_retention_rule.set(true);

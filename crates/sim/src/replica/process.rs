@@ -6,7 +6,7 @@ use std::time::Duration;
 use corelog_io::sim::{Fault, FaultId, Rng, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_shard::{Client, ClientLimits, ControlError, CopyOut, Shard, ShardLimits, Shards};
-use corelog_storage::{Bucket, Cut, From, OpenReport, Place, PollQuery};
+use corelog_storage::{Bucket, Cut, From, Location, OpenReport, PollQuery};
 
 use super::CheckResult;
 use super::calls::{
@@ -470,7 +470,7 @@ impl<'a> SimulatedProcess<'a> {
     async fn open(&self) -> Result<OpenReport, ControlError> {
         // The error is ignored, because the partition may already be closed or failed.
         let _ = self.shards.close(PARTITION_ID).await;
-        let location = Place {
+        let location = Location {
             root: "/".into(),
             dir: PARTITION_DIR.into(),
             partition_id: 0,

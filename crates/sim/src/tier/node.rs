@@ -10,11 +10,11 @@ use corelog_format::{BatchBuilder, Message};
 use corelog_io::sim::Rng;
 use corelog_io::{Clock, Disk, Platform, Spawn};
 use corelog_shard::{
-    Client, ClientLimits, ControlError, CopyOut, Follow, PartitionId, PollError, Shard,
-    ShardLimits, Shards,
+    Client, ClientLimits, ControlError, CopyOut, PartitionId, PollError, Shard, ShardLimits,
+    Shards, TopicSettings,
 };
 use corelog_storage::{
-    Ack, Bucket, From, LogConfig, Ownership, Place, PollError as Failed, PollQuery, Retention,
+    Ack, Bucket, From, Location, LogConfig, Ownership, PollError as Failed, PollQuery, Retention,
     SharedLimits, TierStats, TrimError,
 };
 
@@ -97,7 +97,7 @@ impl<'a> Node<'a> {
         journal_tier_setup::claim_bucket(&world.sim, bucket, INCARNATION, move |owner| {
             owned.bucket_owner_record.set(owner)
         });
-        let location = Place {
+        let location = Location {
             root: "/".into(),
             dir: expected_state.dir().into(),
             partition_id: 0,
@@ -392,8 +392,10 @@ impl<'a> Node<'a> {
     pub(super) async fn check_deletes_nothing(&self, mode: StartMode) -> CheckResult {
         let before = self.verified_bounds().await?;
         let retention = Retention { expiry: Some(Duration::from_micros(1)), sealed_bytes: Some(0) };
-        let follow = Follow { retention, ..Follow::default() };
-        self.shards.follow(PARTITION_ID, follow).map_err(|error| error.to_string())?;
+        let settings = TopicSettings { retention, ..TopicSettings::default() };
+        self.shards
+            .set_topic_settings(PARTITION_ID, settings)
+            .map_err(|error| error.to_string())?;
         self.world.sim.clock().sleep(Duration::from_secs(8)).await;
         if mode == StartMode::Backup {
             self.append(before.end, 1).await?;

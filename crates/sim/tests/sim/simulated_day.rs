@@ -12,9 +12,9 @@ use corelog_format::{BatchBuilder, Message};
 use corelog_io::sim::{Rng, Sim};
 use corelog_io::{Clock, Platform, Spawn};
 use corelog_shard::{
-    Client, ClientLimits, CopyOut, Follow, PartitionId, Shard, ShardLimits, Shards,
+    Client, ClientLimits, CopyOut, PartitionId, Shard, ShardLimits, Shards, TopicSettings,
 };
-use corelog_storage::{Ack, From, LogConfig, Place, PollQuery, Retention, SharedLimits};
+use corelog_storage::{Ack, From, Location, LogConfig, PollQuery, Retention, SharedLimits};
 
 const HOURS: u64 = 24;
 const HOUR: Duration = Duration::from_secs(3600);
@@ -72,10 +72,12 @@ async fn run_day(day: &Rc<DayFixture>) {
     let config =
         LogConfig { segment_bytes: 1 << 20, flush_after: FLUSH_AFTER, ..LogConfig::default() };
     let location =
-        Place { root: PathBuf::from("/"), dir: DIR.into(), partition_id: 3, incarnation: 1 };
+        Location { root: PathBuf::from("/"), dir: DIR.into(), partition_id: 3, incarnation: 1 };
     day.shards.open(ID, location, config).await.unwrap();
     let retention = Retention { expiry: Some(MESSAGE_EXPIRY), sealed_bytes: None };
-    day.shards.follow(ID, Follow { retention, ..Follow::default() }).unwrap();
+    day.shards
+        .set_topic_settings(ID, TopicSettings { retention, ..TopicSettings::default() })
+        .unwrap();
     let actors = Rc::new(());
     let spawn = day.sim.platform().spawn().harness();
     spawn.spawn(count_actor_while_running(&actors, produce(Rc::clone(day))));

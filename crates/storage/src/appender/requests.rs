@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::batch::{Ack, AdmittedBatch, Answer, Appended};
+use crate::batch::{Ack, AdmittedBatch, AppendResponder, Appended};
 use crate::error::AppendError;
 use crate::signal::Promise;
 
@@ -38,7 +38,7 @@ pub(crate) enum ReadyResponse<A> {
     Flush(Promise<Result<(), AppendError>>, Result<(), AppendError>),
 }
 
-impl<A: Answer> ReadyResponse<A> {
+impl<A: AppendResponder> ReadyResponse<A> {
     /// Whether this responds to an append that failed. A conflict of a conditional append does not
     /// count as a failure.
     pub(crate) fn is_refused_append(&self) -> bool {
@@ -47,7 +47,7 @@ impl<A: Answer> ReadyResponse<A> {
 
     pub(crate) fn send(self) {
         match self {
-            ReadyResponse::Append(responder, result) => responder.answer(result),
+            ReadyResponse::Append(responder, result) => responder.respond(result),
             ReadyResponse::Flush(promise, result) => promise.resolve(result),
         }
     }

@@ -391,13 +391,13 @@ mod tests {
     use corelog_io::sim::Sim;
 
     use super::*;
-    use crate::{Place, Shared, SharedLimits};
+    use crate::{Location, Shared, SharedLimits};
 
     #[test]
     fn only_a_mark_that_moves_to_another_segment_is_synced_without_a_request() {
         let sim = Sim::new(1);
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-        let place = Place { root: "/".into(), dir: "/".into(), partition_id: 0, incarnation: 1 };
+        let place = Location { root: "/".into(), dir: "/".into(), partition_id: 0, incarnation: 1 };
         let dir = PartitionDir::new(shared, Rc::new(place));
         let first = empty_segment_mark(0, 0);
         let (within, next) =

@@ -29,7 +29,7 @@ use corelog_format::names;
 use corelog_io::{Disk, File, IoError, IoOp, Open, Platform, found};
 
 use crate::canary::{self, Canary};
-use crate::config::Place;
+use crate::config::Location;
 use crate::resources::{FileOf, Shared};
 
 /// The suffix of the temporary file that replaces an existing marker file.
@@ -38,13 +38,13 @@ const MARKER_TEMPORARY_SUFFIX: &str = names::MARKER_TEMPORARY_SUFFIX;
 /// A partition's directory, for one recovery or one open partition. Names are relative to it.
 pub(crate) struct PartitionDir<P: Platform> {
     pub(crate) shared: Shared<P>,
-    pub(crate) location: Rc<Place>,
+    pub(crate) location: Rc<Location>,
     first_failure: OnceCell<Box<IoError>>,
     failure_callback: OnceCell<Box<dyn Fn(IoError)>>,
 }
 
 impl<P: Platform> PartitionDir<P> {
-    pub(crate) fn new(shared: Shared<P>, location: Rc<Place>) -> Self {
+    pub(crate) fn new(shared: Shared<P>, location: Rc<Location>) -> Self {
         PartitionDir {
             shared,
             location,

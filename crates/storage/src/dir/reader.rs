@@ -9,7 +9,7 @@ use corelog_format::{index_file_name, segment_file_name};
 use corelog_io::{File, IoError, Open, Platform};
 
 use super::{PartitionDir, manifest, manifest_copy};
-use crate::config::Place;
+use crate::config::Location;
 use crate::error::OpenError;
 use crate::resources::FileOf;
 use crate::segment::index::{self, SparseIndex};
@@ -18,7 +18,7 @@ use crate::segment::index::{self, SparseIndex};
 /// renames or removes a file, or changes the manifest.
 pub(crate) struct DirReader<'a, P: Platform> {
     dir: &'a PartitionDir<P>,
-    pub(crate) location: &'a Place,
+    pub(crate) location: &'a Location,
 }
 
 impl<'a, P: Platform> DirReader<'a, P> {

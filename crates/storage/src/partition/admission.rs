@@ -6,12 +6,12 @@ use corelog_io::Platform;
 
 use super::{Inner, Partition};
 use crate::appender::requests::{PendingRequest, Waiter};
-use crate::batch::{Ack, Answer};
+use crate::batch::{Ack, AppendResponder};
 use crate::condition::{Condition, Operation, Verdict};
 use crate::error::{AppendError, LogError};
 use crate::signal::{Promise, run_with_deadline};
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Whether an append is in flight that will be visible when it completes.
     pub fn has_invisible_appends(&self) -> bool {
         !self.inner.shared.has_replicas() && self.level_awaited_by_appends().is_some()
@@ -38,7 +38,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// The only function that sets a condition. `Refilling` is never set, but is derived from the
     /// repair state.
     pub(super) fn set_condition(&self, condition: Condition, holds: bool) {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use corelog_io::{Disk, Platform};
 
 use super::Inner;
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::consumer_key::ConsumerKey;
 use crate::error::AppendError;
 use crate::notice::Notice;
@@ -30,7 +30,7 @@ impl AppendRefusal {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// The error for an append, if appends are refused. A replica must store what its cluster has
     /// committed, so its coordinator refuses instead.
     pub(super) fn append_refusal(&self) -> Option<AppendError> {

@@ -11,7 +11,7 @@ use corelog_io::{Clock, File, IoError, Open, Platform};
 
 use super::Inner;
 use super::files::LogFiles;
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::dir::Durability;
 use crate::dir::manifest::{ManifestBounds, ManifestState};
 use crate::notice::Notice;
@@ -122,7 +122,7 @@ impl Drop for ManifestGuard<'_> {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// Schedules a checkpoint after the `durable` watermark has advanced.
     pub(super) fn schedule_checkpoint(self: &Rc<Self>) {
         if self.journal_link.as_ref().is_some_and(|link| link.is_draining()) {

@@ -10,7 +10,7 @@ use corelog_io::task::{boxed, then};
 
 use super::driver::PoisonOnPanic;
 use super::{Inner, Partition};
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::condition::Condition;
 use crate::consumer_key::ConsumerKey;
 use crate::consumers::StoresOffsets;
@@ -49,7 +49,7 @@ pub(super) trait PartitionControl {
     fn restore_consumer_offsets(self: Rc<Self>, entries: &[OffsetEntry]);
 }
 
-impl<P: Platform, A: Answer> PartitionControl for Inner<P, A> {
+impl<P: Platform, A: AppendResponder> PartitionControl for Inner<P, A> {
     fn set_conditions(self: Rc<Self>, conditions: &[(Condition, bool)]) {
         conditions.iter().for_each(|(condition, holds)| self.set_condition(*condition, *holds));
         PoisonOnPanic::new(self, |_| {}).inner.admit_delayed_requests();

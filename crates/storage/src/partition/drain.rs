@@ -15,7 +15,7 @@ use corelog_io::{Clock, IoError, Platform, Spawn};
 use super::Inner;
 use super::driver::PoisonOnPanic;
 use crate::appender::Appender;
-use crate::batch::{Ack, Answer};
+use crate::batch::{Ack, AppendResponder};
 use crate::canary::{self, Canary};
 use crate::condition::Condition;
 use crate::error::AppendError;
@@ -98,22 +98,22 @@ impl<P: Platform> JournalLink<P> {
 }
 
 /// Counts a drain until it ends or its future is dropped.
-struct DrainGuard<P: Platform, A: Answer>(Rc<Inner<P, A>>);
+struct DrainGuard<P: Platform, A: AppendResponder>(Rc<Inner<P, A>>);
 
-impl<P: Platform, A: Answer> DrainGuard<P, A> {
+impl<P: Platform, A: AppendResponder> DrainGuard<P, A> {
     fn begin(inner: &Rc<Inner<P, A>>) -> Self {
         inner.journal_link().running_drains.update(|count| count + 1);
         DrainGuard(Rc::clone(inner))
     }
 }
 
-impl<P: Platform, A: Answer> Drop for DrainGuard<P, A> {
+impl<P: Platform, A: AppendResponder> Drop for DrainGuard<P, A> {
     fn drop(&mut self) {
         self.0.journal_link().running_drains.update(|count| count - 1);
     }
 }
 
-impl<P: Platform, A: Answer> JournaledPartition for Inner<P, A> {
+impl<P: Platform, A: AppendResponder> JournaledPartition for Inner<P, A> {
     fn on_journal_progress(self: Rc<Self>, level: Ack, end_offset: u64) {
         let panic_guard = PoisonOnPanic::new(self, |_| {});
         let inner = &panic_guard.inner;
@@ -149,7 +149,7 @@ impl<P: Platform, A: Answer> JournaledPartition for Inner<P, A> {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     pub(super) fn journal_link(&self) -> &JournalLink<P> {
         self.journal_link.as_ref().expect("the partition has a journal")
     }
@@ -243,13 +243,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 ///
 /// # Errors
 /// The batches are not durable in the segment. A failure to store the mark is not an error.
-pub(super) fn drain<P: Platform, A: Answer>(
+pub(super) fn drain<P: Platform, A: AppendResponder>(
     inner: &Rc<Inner<P, A>>,
 ) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
     drain_with_retry_delay(inner, MIN_AND_MAX_RETRY_DELAY[0])
 }
 
-fn drain_with_retry_delay<P: Platform, A: Answer>(
+fn drain_with_retry_delay<P: Platform, A: AppendResponder>(
     inner: &Rc<Inner<P, A>>,
     retry_after: Duration,
 ) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {

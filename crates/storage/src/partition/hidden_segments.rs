@@ -20,7 +20,7 @@ use corelog_io::{Clock, File, IoError, Platform, Spawn};
 
 use super::trim::start_offset_after_trim;
 use super::{Inner, Partition};
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
 use crate::error::TrimError;
 use crate::recover::OpenReport;
@@ -48,7 +48,7 @@ enum Scope {
     SealedAndActive,
 }
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Deletes the hidden segments for the caller that has stored the visible start. Those that cannot
     /// be deleted now are left to the background.
     pub(super) async fn delete_hidden_segments(&self) -> Result<(), TrimError> {
@@ -201,7 +201,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// Frees the space of the active segment, which ends at `end`, if a stored trim has deleted
     /// all of its messages. After `true` or an error, nothing more may be stored in that segment.
     pub(super) async fn empty_active_file_if_hidden(&self, end: Mark) -> Result<bool, IoError> {

@@ -9,7 +9,7 @@ use corelog_io::{File, IoError, Lookup, Platform, Spawn};
 
 use super::Inner;
 use crate::appender::Appender;
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::notice::Notice;
 use crate::resources::FileOf;
 use crate::resources::open_files::{
@@ -17,7 +17,7 @@ use crate::resources::open_files::{
 };
 use crate::resources::scheduler::close_if_last_reference;
 
-impl<P: Platform, A: Answer> HandleHolder for Inner<P, A> {
+impl<P: Platform, A: AppendResponder> HandleHolder for Inner<P, A> {
     fn try_close_idle_handle(self: Rc<Self>) -> HandleCloseResult {
         match &*self.active_file.borrow() {
             None => return HandleCloseResult::NoHandle,
@@ -42,7 +42,7 @@ impl<P: Platform, A: Answer> HandleHolder for Inner<P, A> {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     async fn close_idle_file(self: &Rc<Self>, file: Rc<FileOf<P>>, permit: HandlePermit) {
         // Some file systems report a lost write only when the file is closed.
         if let Err(error) = close_if_last_reference(Some(file)).await {

@@ -5,12 +5,12 @@ use corelog_io::Platform;
 use corelog_io::task::boxed;
 
 use super::{Inner, Partition};
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 
 /// The current size of a log, excluding data deleted by retention, trimming or a purge.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Figures {
+pub struct LogSize {
     /// Segments, the active one included.
     pub segments: usize,
     /// The bytes of all batches with a message that is not deleted, including those not yet written.
@@ -39,10 +39,10 @@ pub(super) struct HiddenPrefix {
     bytes: u64,
 }
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Returns the size of the log. Like [`Partition::sealed_segments`], the first call reads the
     /// end of each segment that was sealed before the partition was opened. Cancel-safe.
-    pub async fn figures(&self) -> Figures {
+    pub async fn figures(&self) -> LogSize {
         boxed(self.inner.files.local_sealed_segments()).await;
         self.inner.files.verify_suspected_segments();
         self.inner.measure_hidden_prefix().await;
@@ -50,7 +50,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 
     /// The size of the log, as far as it is known without I/O.
-    pub fn known_figures(&self) -> Figures {
+    pub fn known_figures(&self) -> LogSize {
         let (view, appender) = (&self.inner.view, self.inner.appender.borrow());
         let segments = view.segments.borrow();
         let sealed: u64 = segments.sealed_file_sizes().flatten().sum();
@@ -62,7 +62,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 .sum()
         });
         let (active, end) = (appender.appended_end().position, view.visible_end());
-        Figures {
+        LogSize {
             segments: self.inner.segment_count(),
             bytes: (evicted + sealed + active + appender.undrained_bytes() as u64)
                 .saturating_sub(self.inner.hidden_bytes()),
@@ -75,7 +75,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// The bytes of the retained batches below the visible start, as far as they are known.
     fn hidden_bytes(&self) -> u64 {
         let (view, segments) = (&self.view, self.view.segments.borrow());

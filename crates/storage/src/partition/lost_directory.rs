@@ -7,9 +7,9 @@
 use corelog_io::{IoError, IoOp, Platform};
 
 use super::{Partition, StateAfterRecovery};
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::condition::Condition;
-use crate::config::{LogConfig, Place};
+use crate::config::{Location, LogConfig};
 use crate::consumers::{ConsumerOffsets, LoadedOffsets, OffsetFilePresence, OffsetsFileState};
 use crate::dir::manifest::{ManifestBounds, ManifestState, empty_segment_mark};
 use crate::error::OpenError;
@@ -20,14 +20,14 @@ use crate::resources::Shared;
 use crate::tier::recorded_gaps;
 use crate::tier::remote::ReconciledAs;
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Opens a partition whose directory is missing or empty, in [`Condition::DirectoryLost`].
     ///
     /// # Errors
     /// [`OpenError::Missing`] if the bucket holds nothing of it, or the store cannot be read.
     pub async fn open_lost(
         shared: Shared<P>,
-        location: Place,
+        location: Location,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
         let Some((remote, tier)) =

@@ -35,7 +35,7 @@ mod trim;
 mod truncation;
 mod visible_start;
 
-pub use log_size::Figures;
+pub use log_size::LogSize;
 pub use repair::{LossQuery, LostRange};
 pub use replica::LogBounds;
 pub use retention::Retention;
@@ -67,9 +67,9 @@ use self::retention::RetentionBlocker;
 use self::startup_offsets::{OffsetFacts, RestoreAction, StoreAction};
 use crate::appender::Appender;
 use crate::appender::requests::{PendingRequest, Waiter};
-use crate::batch::{Ack, AdmittedBatch, Answer};
+use crate::batch::{Ack, AdmittedBatch, AppendResponder};
 use crate::condition::{Condition, Operation};
-use crate::config::{ACCEPT_LOSS, LogConfig, Place};
+use crate::config::{ACCEPT_LOSS, Location, LogConfig};
 use crate::consumers::{ConsumerOffsets, OffsetsLoad, RereadsOffsets, StoresOffsets, load_offsets};
 use crate::dir::PartitionDir;
 use crate::dir::manifest::ManifestBounds;
@@ -92,11 +92,11 @@ use crate::tier::remote::RemoteLog;
 use crate::watermarks::Watermarks;
 
 /// One partition's log. Cheap to clone; local to its thread.
-pub struct Partition<P: Platform, A: Answer> {
+pub struct Partition<P: Platform, A: AppendResponder> {
     inner: Rc<Inner<P, A>>,
 }
 
-impl<P: Platform, A: Answer> Clone for Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Clone for Partition<P, A> {
     fn clone(&self) -> Self {
         Partition { inner: Rc::clone(&self.inner) }
     }
@@ -105,7 +105,7 @@ impl<P: Platform, A: Answer> Clone for Partition<P, A> {
 /// The state that all handles and tasks of a partition share. A journaled append uses only the
 /// fields before `view`, which are adjacent for cache locality.
 #[repr(C)]
-struct Inner<P: Platform, A: Answer> {
+struct Inner<P: Platform, A: AppendResponder> {
     shared: Shared<P>,
     config: Rc<LogConfig>,
     appender: AppenderCell<P::Disk, A>,
@@ -194,7 +194,7 @@ impl<P: Platform> StateAfterRecovery<P> {
 /// is safe because recovery is idempotent.
 async fn recover<P: Platform>(
     shared: &Shared<P>,
-    location: &Place,
+    location: &Location,
     config: &LogConfig,
     journaled: &[BacklogEntry],
     synced: Option<Mark>,
@@ -208,12 +208,12 @@ async fn recover<P: Platform>(
     }
 }
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Opens the partition at `location`. It is created if it does not exist, and recovered if it
     /// was not closed cleanly. Damaged data is reported, and never makes this fail.
     pub async fn open(
         shared: Shared<P>,
-        location: Place,
+        location: Location,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
         boxed(Self::open_with_optional_journal(shared, None, location, config, None)).await
@@ -224,7 +224,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     async fn open_with_optional_journal(
         shared: Shared<P>,
         journal: Option<Journal<P>>,
-        mut location: Place,
+        mut location: Location,
         config: LogConfig,
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
@@ -252,7 +252,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     async fn finish_opening(
         shared: Shared<P>,
-        location: Place,
+        location: Location,
         config: LogConfig,
         mut initial: StateAfterRecovery<P>,
         report: &mut OpenReport,
@@ -315,7 +315,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     fn build_inner(
         shared: Shared<P>,
-        location: Place,
+        location: Location,
         config: LogConfig,
         start: StateAfterRecovery<P>,
         consumers: ConsumerOffsets,
@@ -614,7 +614,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     fn repairer(&self) -> &Rc<Repairer<P>> {
         self.repairer.get_or_init(|| Repairer::new(&self.files))
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use corelog_io::Platform;
 
 use super::{Inner, Partition};
-use crate::batch::{Ack, Answer};
+use crate::batch::{Ack, AppendResponder};
 use crate::condition::Condition;
 use crate::consumer_group::GroupSettings;
 use crate::consumer_key::ConsumerKey;
@@ -15,7 +15,7 @@ use crate::consumers::{
 };
 use crate::dir::PartitionDir;
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Returns every consumer and group with its stored offset.
     pub fn consumer_offsets(&self) -> Vec<(ConsumerKey, u64)> {
         self.inner.all_stored_offsets()
@@ -84,7 +84,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-impl<P: Platform, A: Answer> PartitionWithOffsets for Inner<P, A> {
+impl<P: Platform, A: AppendResponder> PartitionWithOffsets for Inner<P, A> {
     type Platform = P;
 
     fn consumer_offsets(&self) -> &ConsumerOffsets {

@@ -17,7 +17,7 @@ use super::poll_retry::{FailedPoll, FileVersions, RetryAction, RetryFacts, retry
 use super::repair::local_batch_header;
 use super::{Inner, Partition};
 use crate::appender::Appender;
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::condition::{Condition, Operation};
 use crate::consumers::{OffsetError, StoresOffsets};
 use crate::error::{PollError, SEGMENT_ENDED_EARLY};
@@ -29,7 +29,7 @@ use crate::signal::wait_for_either;
 
 type PollResult<P> = Result<Polled<BytesOf<P>>, PollError>;
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Returns batches from the start position of `query`, within its limits, and at least one
     /// batch if any is available. Batches are returned as stored. A partly selected batch gets a
     /// recomputed header (message-batches.md), and its frames are unchanged.
@@ -133,7 +133,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// Returns `query` with a `From::Next` start replaced by the offset after the consumer's stored
     /// one.
     fn resolve_start_from_consumer_offset(

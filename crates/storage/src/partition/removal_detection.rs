@@ -11,7 +11,7 @@ use corelog_io::{Disk, IoError, IoOp, Lookup, Platform};
 
 use super::control::PartitionControl;
 use super::{Inner, Partition};
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::condition::Condition;
 use crate::notice::Notice;
 
@@ -20,7 +20,7 @@ use crate::notice::Notice;
 #[derive(Debug)]
 pub(super) struct FilesInPlace(());
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Sets or clears [`Condition::FilesRemoved`] for `partitions`, which should share a
     /// [device](Self::device), with one request to the disk. It also applies the last result of
     /// [`Journal::check_file`](crate::Journal::check_file). Cancel-safe.
@@ -56,7 +56,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     fn active_segment_base_offset(&self) -> u64 {
         self.view.segments.borrow().active_base_offset()
     }

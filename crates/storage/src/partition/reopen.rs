@@ -14,12 +14,12 @@ use corelog_io::task::boxed;
 
 use super::Partition;
 use super::removal_detection::FilesInPlace;
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::condition::Condition;
 use crate::error::{CloseError, Fault, OpenError, ReopenError};
 use crate::recover::OpenReport;
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Closes this poisoned partition, and opens a new instance in the same directory with the same
     /// configuration. The returned partition accepts appends. This instance stays closed, whatever
     /// the result.

@@ -7,10 +7,10 @@ use corelog_io::{IoError, Platform};
 
 use super::drain::{JournalLink, PendingReplay, drain};
 use super::{Partition, StateAfterRecovery, recover};
-use crate::batch::{Ack, Answer};
+use crate::batch::{Ack, AppendResponder};
 use crate::canary::{self, Canary};
 use crate::condition::Condition;
-use crate::config::{LogConfig, Place};
+use crate::config::{Location, LogConfig};
 use crate::dir::PartitionDir;
 use crate::dir::manifest::empty_segment_mark;
 use crate::error::{AppendError, OpenError};
@@ -21,7 +21,7 @@ use crate::recover::plan::replay::{ConsecutiveBatches, ReplayPlan};
 use crate::recover::{OpenDamage, OpenReport, OpenedLog, apply_change, quarantine_batches};
 use crate::resources::Shared;
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Like [`Partition::open`], for a partition whose small batches may go to `journal`. Batches
     /// that the journal holds for the partition are written to the segment first. If the disk is
     /// full, they are served from memory, and appends are refused until space is available.
@@ -32,7 +32,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub async fn open_journaled(
         shared: Shared<P>,
         journal: Journal<P>,
-        location: Place,
+        location: Location,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
         boxed(Self::open_with_optional_journal(shared, Some(journal), location, config, None)).await
@@ -42,7 +42,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub(super) async fn recover_and_replay(
         shared: Shared<P>,
         journal: Journal<P>,
-        location: Place,
+        location: Location,
         config: LogConfig,
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
@@ -93,7 +93,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     async fn replay(
         shared: Shared<P>,
         journal: Journal<P>,
-        location: Place,
+        location: Location,
         config: LogConfig,
         StateAfterRecovery { mut opened, condition, .. }: StateAfterRecovery<P>,
         plan: ReplayPlan,
@@ -232,7 +232,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-fn replayed_batches_lost_error(location: &Place) -> IoError {
+fn replayed_batches_lost_error(location: &Location) -> IoError {
     let why = std::io::Error::other("the log did not keep the batches replayed from the journal");
     IoError::new(corelog_io::IoOp::Write, &location.dir, why)
 }

@@ -3,7 +3,7 @@
 use corelog_io::Platform;
 
 use super::Partition;
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 
 /// The offsets that bound a log: `start <= visible <= end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct LogBounds {
     pub last_timestamp: u64,
 }
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Returns the current bounds. Appends that are still queued do not count.
     pub fn bounds(&self) -> LogBounds {
         let last_timestamp = self.inner.appender.borrow().last_timestamp();

@@ -11,7 +11,7 @@ use corelog_io::{Clock, Platform, sort};
 
 use super::append_refusal::AppendRefusal;
 use super::{Partition, SealedSegment, Trimmed, trim};
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::config::LogConfig;
 use crate::consumer_key::ConsumerKey;
 use crate::consumers::offset_after;
@@ -119,7 +119,7 @@ impl Retention {
     }
 }
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Applies `policy` from now on.
     pub fn set_policy(&self, policy: Policy) {
         self.inner.policy.set(policy);

@@ -23,7 +23,7 @@ use corelog_io::task::boxed;
 use corelog_io::{Clock, File, IoError, Platform};
 
 use super::{Inner, Partition, Retention};
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::condition::Condition;
 use crate::consumers::StoresOffsets;
 use crate::dir::CreateSegmentError;
@@ -35,7 +35,7 @@ use crate::resources::scheduler::close_if_last_reference;
 use crate::segment::index::SparseIndex;
 use crate::segment::set::SealedInfo;
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// Seals the active segment before it is full, unless it is empty. Waits up to a second for that.
     pub(super) async fn roll_early(self: &Rc<Self>) {
         self.update_appender_and_run_driver(|appender| appender.roll_segment_before_full());
@@ -52,7 +52,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
 /// Seals the active segment and starts the next one. Appends resume as soon as the new segment
 /// exists. A close also waits until the index and the mark are stored.
-pub(super) async fn roll_and_checkpoint<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
+pub(super) async fn roll_and_checkpoint<P: Platform, A: AppendResponder>(inner: &Rc<Inner<P, A>>) {
     let end = inner.appender.borrow().appended_end();
     if let Some(index) = boxed(seal_and_start_next(inner, end)).await {
         inner.run_driver();
@@ -69,7 +69,7 @@ pub(super) async fn roll_and_checkpoint<P: Platform, A: Answer>(inner: &Rc<Inner
 }
 
 /// Returns the index of the sealed segment, or `None` if the next segment could not be started.
-async fn seal_and_start_next<P: Platform, A: Answer>(
+async fn seal_and_start_next<P: Platform, A: AppendResponder>(
     inner: &Rc<Inner<P, A>>,
     end: Mark,
 ) -> Option<Rc<SparseIndex>> {
@@ -121,7 +121,7 @@ async fn seal_and_start_next<P: Platform, A: Answer>(
 }
 
 /// Truncates the active file to its logical end, and syncs it.
-async fn truncate_and_sync_active_file<P: Platform, A: Answer>(
+async fn truncate_and_sync_active_file<P: Platform, A: AppendResponder>(
     inner: &Rc<Inner<P, A>>,
     end: Mark,
 ) -> Result<(), IoError> {
@@ -150,7 +150,7 @@ async fn truncate_and_sync_active_file<P: Platform, A: Answer>(
 
 /// Makes `file` the active segment, and returns the sealed segment's index. `file` is empty, and
 /// its directory entry is durable.
-fn activate_next_segment<P: Platform, A: Answer>(
+fn activate_next_segment<P: Platform, A: AppendResponder>(
     inner: &Rc<Inner<P, A>>,
     sealed: Mark,
     file: FileOf<P>,
@@ -178,7 +178,7 @@ fn activate_next_segment<P: Platform, A: Answer>(
 
 /// Closes the partition's files. The caller ensures that all writes have completed, or that the
 /// partition is poisoned.
-pub(super) async fn close<P: Platform, A: Answer>(
+pub(super) async fn close<P: Platform, A: AppendResponder>(
     inner: &Rc<Inner<P, A>>,
 ) -> Result<(), CloseError> {
     if let Some(repairer) = inner.repairer.get() {
@@ -217,7 +217,9 @@ pub(super) async fn close<P: Platform, A: Answer>(
     result
 }
 
-async fn close_cleanly<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Result<(), CloseError> {
+async fn close_cleanly<P: Platform, A: AppendResponder>(
+    inner: &Rc<Inner<P, A>>,
+) -> Result<(), CloseError> {
     let end = inner.appender.borrow().appended_end();
     if inner.are_files_in_cleanly_closed_state(end) {
         return Ok(boxed(inner.checkpoint_on_close(Some(end))).await?);

@@ -14,7 +14,7 @@ use corelog_io::{Clock, IoError, Platform};
 use super::publish::Tiering;
 use super::repair::{RepairOutcome, Repairer};
 use super::{Inner, Partition};
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::condition::{Condition, Operation};
 use crate::consumers::StoresOffsets;
 use crate::dir::manifest::LoadedManifest;
@@ -49,7 +49,7 @@ pub struct Scrubbed {
     pub unchecked: u64,
 }
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Verifies the segment that holds `offset`, or the first one, and waits for one attempt to repair it.
     /// Its object is downloaded if the segment is local too, and otherwise only checked for its length. The
     /// last step checks the manifests and the consumer offsets. Cancel-safe.
@@ -124,7 +124,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-struct Scrub<'a, P: Platform, A: Answer> {
+struct Scrub<'a, P: Platform, A: AppendResponder> {
     inner: &'a Rc<Inner<P, A>>,
     repairer: &'a Rc<Repairer<P>>,
     bytes_per_second: u64,
@@ -134,7 +134,7 @@ struct Scrub<'a, P: Platform, A: Answer> {
     result: RefCell<Scrubbed>,
 }
 
-impl<P: Platform, A: Answer> Scrub<'_, P, A> {
+impl<P: Platform, A: AppendResponder> Scrub<'_, P, A> {
     async fn count_bytes_and_throttle(&self, bytes: u64) -> Result<(), IoError> {
         self.result.borrow_mut().bytes += bytes;
         self.bytes_read.fetch_add(bytes, Ordering::Relaxed);

@@ -11,7 +11,7 @@ use corelog_io::{File, IoError, Open, Platform, found};
 
 use super::Partition;
 use super::files::LogFiles;
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::resources::FileOf;
 use crate::segment::scanner::{LocatedBatch, find_batch_with_last_offset};
 use crate::segment::set::SealedInfo;
@@ -44,7 +44,7 @@ impl SealedSegment {
     }
 }
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Returns the sealed segments, oldest first, including segments that are only in the object
     /// store.
     ///

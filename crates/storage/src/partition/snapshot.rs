@@ -16,7 +16,7 @@ use corelog_io::{Platform, sort};
 
 use super::files::SealedFile;
 use super::{Inner, Partition};
-use crate::batch::{Ack, Answer};
+use crate::batch::{Ack, AppendResponder};
 use crate::condition::{Condition, Operation};
 use crate::consumers::CONSUMERS_FILE;
 use crate::dir::manifest::{MANIFEST_FILE, empty_segment_mark};
@@ -276,7 +276,7 @@ fn subtract(ranges: &mut Vec<Range<u64>>, covered: &Range<u64>) {
     *ranges = ranges.iter().flat_map(split).filter(|it| !it.is_empty()).collect();
 }
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Records the state for [`Partition::snapshot`], unless it was recorded for this `instant` of
     /// `barrier`. While the barrier is raised, call this before every request.
     #[cold]
@@ -385,7 +385,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// Removes from `snapshot` what has changed since the partition had `state`.
     async fn rewind_to_barrier(
         &self,

@@ -5,11 +5,11 @@ use std::rc::Rc;
 use corelog_io::Platform;
 
 use super::Inner;
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::resources::scheduler::{InFlightSyncGuard, SyncableLog, UnsyncedAgeTracker};
 use crate::signal::Promise;
 
-impl<P: Platform, A: Answer> SyncableLog for Inner<P, A> {
+impl<P: Platform, A: AppendResponder> SyncableLog for Inner<P, A> {
     fn unsynced_age_tracker(&self) -> &UnsyncedAgeTracker {
         &self.unsynced_age
     }

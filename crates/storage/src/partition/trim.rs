@@ -22,7 +22,7 @@ use corelog_io::task::boxed;
 use corelog_io::{IoError, IoOp, Platform};
 
 use super::{Inner, Partition};
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::canary::{self, Canary};
 use crate::condition::Operation;
 use crate::consumers::StoresOffsets;
@@ -43,7 +43,7 @@ pub struct Trimmed {
     pub segments: usize,
 }
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Deletes the oldest sealed segments whose messages are all below `up_to`. The active segment
     /// is never deleted. When the future completes, the new start is durable and the files are
     /// removed.
@@ -79,7 +79,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     pub(super) fn requested_trim_reason(&self) -> DeletionReason {
         // A replica's start is decided by its cluster, so the trim is allowed whatever the state of
         // the replica's bucket.
@@ -90,7 +90,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 }
 
-async fn trim<P: Platform, A: Answer>(
+async fn trim<P: Platform, A: AppendResponder>(
     inner: &Rc<Inner<P, A>>,
     up_to: u64,
     reason: DeletionReason,
@@ -151,7 +151,7 @@ async fn trim<P: Platform, A: Answer>(
 }
 
 /// Requests the permit for a trim. Returns `None` if the trim is postponed.
-pub(super) fn permit_unless_postponed<P: Platform, A: Answer>(
+pub(super) fn permit_unless_postponed<P: Platform, A: AppendResponder>(
     inner: &Inner<P, A>,
     reason: DeletionReason,
 ) -> Result<Option<DeletionPermit>, TrimError> {
@@ -171,7 +171,7 @@ pub(super) fn permit_unless_postponed<P: Platform, A: Answer>(
 
 /// Returns the log's start after deleting the segments entirely below `up_to`, or `None` if there
 /// are no such segments.
-pub(super) fn start_offset_after_trim<P: Platform, A: Answer>(
+pub(super) fn start_offset_after_trim<P: Platform, A: AppendResponder>(
     inner: &Inner<P, A>,
     up_to: u64,
 ) -> Option<u64> {

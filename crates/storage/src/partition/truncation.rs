@@ -13,7 +13,7 @@ use corelog_io::task::boxed;
 use super::Partition;
 use super::files::LogFiles;
 use super::removal_detection::FilesInPlace;
-use crate::batch::{Ack, Answer};
+use crate::batch::{Ack, AppendResponder};
 use crate::condition::Condition;
 use crate::dir::PartitionDir;
 use crate::dir::manifest::empty_segment_mark;
@@ -44,7 +44,7 @@ pub struct CutPlan {
     _repair_suspension: Arc<()>,
 }
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Waits for earlier appends and trims to finish, then validates the truncation or reset `cut`
     /// without changing anything. Make no other call that changes the partition between this and
     /// [`Partition::cut`].

@@ -19,7 +19,7 @@ use corelog_io::{IoError, Platform};
 use super::files::LogFiles;
 use super::trim::permit_unless_postponed;
 use super::{Inner, Partition, Trimmed};
-use crate::batch::{Ack, Answer};
+use crate::batch::{Ack, AppendResponder};
 use crate::canary::{self, Canary};
 use crate::condition::Operation;
 use crate::dir::manifest::ManifestBounds;
@@ -30,7 +30,7 @@ use crate::signal::Promise;
 use crate::tier::deletion_permit::DeletionReason;
 use crate::watermarks::Watermarks;
 
-impl<P: Platform, A: Answer> Partition<P, A> {
+impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Deletes exactly the messages below `offset`, whether or not consumers have read them. When the
     /// future completes, no later poll returns one of them, also after a power loss. Segments that
     /// hold no other message are removed before that, or after a running backup.
@@ -151,7 +151,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// Lowers the visible start to `end`, the end of the recovered log. That must be durable before
     /// any append, or the old start would hide new messages after the next restart.
     pub(super) async fn limit_visible_start(self: &Rc<Self>, end: u64) -> Result<(), IoError> {

@@ -10,7 +10,7 @@ use corelog_io::{IoError, IoOp, Platform};
 
 use super::{BatchSlicer, ForeignTimestamps, ReaderHints};
 use crate::condition::{Condition, Operation, PartitionStatus, Verdict};
-use crate::config::{LogConfig, Place};
+use crate::config::{Location, LogConfig};
 use crate::error::PollError;
 use crate::journal::backlog::Backlog;
 use crate::resources::tail_cache::TailCache;
@@ -80,7 +80,7 @@ pub(crate) struct LogExtent {
 /// The read-only view of a log that polls use. It gives no way to append.
 pub(crate) struct LogView<P: Platform> {
     pub(crate) shared: Shared<P>,
-    pub(crate) location: Rc<Place>,
+    pub(crate) location: Rc<Location>,
     pub(crate) config: Rc<LogConfig>,
     pub(crate) counters: PartitionCounters,
     pub(crate) status: PartitionStatus,

@@ -36,7 +36,7 @@ use self::plan::{DiskWritability, RecoveryContext};
 use self::step::RecoveryStep;
 use self::survey::DirSurvey;
 use self::survey::walk::{self, TailWalkResult};
-use crate::config::{LogConfig, Place};
+use crate::config::{Location, LogConfig};
 use crate::dir::manifest::{MANIFEST_FILE, ManifestState};
 use crate::dir::{DirReader, PartitionDir};
 use crate::error::OpenError;
@@ -82,7 +82,7 @@ impl<P: Platform> OpenedLog<P> {
 /// durable.
 pub(crate) async fn open<P: Platform>(
     shared: &Shared<P>,
-    location: &Place,
+    location: &Location,
     config: &LogConfig,
     journaled: &[BacklogEntry],
     synced_end: Option<Mark>,

@@ -28,7 +28,7 @@ use self::read_window::ReadWindow;
 use self::scheduler::{Devices, InFlightIoGuard, IoClass, IoKind, IoRequest, Scheduler, Urgency};
 use self::tail_cache::TailCache;
 use self::window_cache::WindowUsageState;
-use crate::config::{LogConfig, Place, SharedLimits};
+use crate::config::{Location, LogConfig, SharedLimits};
 use crate::coordinator::{Coordinator, CoordinatorSlot};
 use crate::notice::{Notice, Observer};
 use crate::segment::index::SparseIndex;
@@ -414,7 +414,7 @@ impl<P: Platform> Shared<P> {
     /// Records the last timestamp that a partition assigned before a fault or a close. Its last
     /// batches may be lost, and the clock may not have advanced, so a reopen in this process must
     /// start above this value.
-    pub(crate) fn record_last_timestamp(&self, location: &Place, time_us: u64) {
+    pub(crate) fn record_last_timestamp(&self, location: &Location, time_us: u64) {
         let last = (location.incarnation, self.last_timestamp_us(location).max(time_us));
         self.inner
             .incarnation_and_last_timestamp_by_dir
@@ -423,7 +423,7 @@ impl<P: Platform> Shared<P> {
     }
 
     /// The timestamp that new batches must exceed when the partition at `location` is reopened.
-    pub(crate) fn last_timestamp_us(&self, location: &Place) -> u64 {
+    pub(crate) fn last_timestamp_us(&self, location: &Location) -> u64 {
         match self.inner.incarnation_and_last_timestamp_by_dir.borrow().get(&location.dir) {
             Some(&(incarnation, time_us)) if incarnation == location.incarnation => time_us,
             _ => 0,

@@ -3,7 +3,7 @@
 use super::{put_length_prefixed, put_name, put_u32, put_u64};
 use corelog::PartitionId;
 use corelog::consumers::{Assignment, MemberInfo};
-use corelog::stats::Figures;
+use corelog::stats::LogSize;
 use corelog::streams::{GroupInfo, OptionKeys, StreamInfo, TopicInfo};
 
 /// The total bytes and messages of a stream or topic.
@@ -15,7 +15,7 @@ pub(crate) struct UsageTotals {
 
 impl UsageTotals {
     /// Adds a partition's statistics to the totals.
-    pub(crate) fn add(&mut self, stats: &Figures) {
+    pub(crate) fn add(&mut self, stats: &LogSize) {
         self.bytes += stats.bytes;
         self.messages += stats.messages;
     }
@@ -66,7 +66,7 @@ pub(crate) fn encode_partition(
     out: &mut Vec<u8>,
     id: u32,
     created_us: u64,
-    stats: Option<&Figures>,
+    stats: Option<&LogSize>,
 ) {
     put_u32(out, id);
     put_u64(out, created_us);

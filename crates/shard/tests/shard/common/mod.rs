@@ -7,9 +7,9 @@ use corelog_format::{BatchBuilder, Message};
 use corelog_io::sim::{Sim, SimPlatform};
 use corelog_io::{Platform, Spawn};
 use corelog_shard::{
-    ClientLimits, CopyOut, PartitionId, Records, Seat, Shard, ShardLimits, Shards,
+    ClientLimits, CopyOut, PartitionId, Records, Shard, ShardEndpoint, ShardLimits, Shards,
 };
-use corelog_storage::{From, LogConfig, Place, PollQuery, SharedLimits};
+use corelog_storage::{From, Location, LogConfig, PollQuery, SharedLimits};
 
 /// A producer batch of one message for each number.
 pub(crate) fn batch(numbers: impl IntoIterator<Item = u64>) -> Bytes {
@@ -43,8 +43,8 @@ pub(crate) fn id(partition: u32) -> PartitionId {
 }
 
 /// The partition's location on the simulated disk.
-pub(crate) fn location_of(partition: PartitionId) -> Place {
-    Place {
+pub(crate) fn location_of(partition: PartitionId) -> Location {
+    Location {
         root: PathBuf::from("/"),
         dir: PathBuf::from(format!("/{}-{}", partition.topic, partition.partition)),
         partition_id: partition.partition,
@@ -57,14 +57,14 @@ pub(crate) fn config() -> LogConfig {
 }
 
 /// Creates a simulated shard that copies poll results instead of lending its buffers.
-pub(crate) fn shard(endpoint: Seat, sim: &Sim) -> Shard<SimPlatform, CopyOut> {
+pub(crate) fn shard(endpoint: ShardEndpoint, sim: &Sim) -> Shard<SimPlatform, CopyOut> {
     Shard::new(endpoint, sim.platform().clone(), CopyOut, SharedLimits::default())
 }
 
 pub(crate) fn start_shards(sim: &Sim, count: usize, limits: &ShardLimits) -> Shards {
-    let (shards, seats) = Shards::new(count, limits);
-    for seat in seats {
-        sim.platform().spawn().spawn(shard(seat, sim).run());
+    let (shards, endpoints) = Shards::new(count, limits);
+    for endpoint in endpoints {
+        sim.platform().spawn().spawn(shard(endpoint, sim).run());
     }
     shards
 }

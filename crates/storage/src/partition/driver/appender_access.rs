@@ -7,7 +7,7 @@ use corelog_io::{Disk, Platform};
 
 use crate::appender::Appender;
 use crate::appender::requests::PendingRequest;
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::condition::Operation;
 use crate::error::AppendError;
 use crate::partition::Inner;
@@ -28,7 +28,7 @@ impl<D: Disk, A> AppenderCell<D, A> {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// Applies `change` to the appender, and then runs the driver.
     pub(in crate::partition) fn update_appender_and_run_driver(
         self: &Rc<Self>,

@@ -8,11 +8,11 @@ use corelog_io::{Clock, Platform};
 
 use super::Inner;
 use super::panic_guard::AckPanicGuard;
-use crate::batch::{Ack, AdmittedBatch, Answer};
+use crate::batch::{Ack, AdmittedBatch, AppendResponder};
 use crate::journal::{BatchOffer, BatchOfferDecision};
 use crate::partition::drain::JournalLink;
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// Records the arrival of a batch. If the batch should go straight to the journal, returns the
     /// current time to pass to [`Inner::append_via_journal`].
     pub(in crate::partition) fn try_admit_to_journal_fast_path(

@@ -21,7 +21,7 @@ pub(super) use self::panic_guard::PoisonOnPanic;
 use self::panic_guard::{AckPanicGuard, ClosePanicGuard};
 use super::Inner;
 use crate::appender::{Action, Appender, DiskFullOutcome, StepContext, WriteScheduling};
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 use crate::canary::{self, Canary};
 use crate::condition::Condition;
 use crate::error::Fault;
@@ -36,7 +36,7 @@ const BLOCKED_APPEND_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// Timestamps that are ahead of the wall clock by more than this are reported.
 const TIMESTAMP_AHEAD_OF_CLOCK_WARNING_US: u64 = 10_000_000;
 
-impl<P: Platform, A: Answer> ScheduledWriter for Inner<P, A> {
+impl<P: Platform, A: AppendResponder> ScheduledWriter for Inner<P, A> {
     fn state(&self) -> &WriterState {
         &self.writer
     }
@@ -46,7 +46,7 @@ impl<P: Platform, A: Answer> ScheduledWriter for Inner<P, A> {
     }
 }
 
-impl<P: Platform, A: Answer> WriteScheduling for Rc<Inner<P, A>> {
+impl<P: Platform, A: AppendResponder> WriteScheduling for Rc<Inner<P, A>> {
     fn may_write(&self, request: IoRequest, unwritten: usize) -> bool {
         let may_write = self.shared.try_admit_write(&self.writer, request);
         if !may_write && self.shared.queue_writer_if_absent(self, request, unwritten) {
@@ -80,7 +80,7 @@ impl<P: Platform, A: Answer> WriteScheduling for Rc<Inner<P, A>> {
     }
 }
 
-impl<P: Platform, A: Answer> Inner<P, A> {
+impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// Runs the appender's actions until it has none left, and sends the acknowledgements that are
     /// ready.
     pub(super) fn run_driver(self: &Rc<Self>) {

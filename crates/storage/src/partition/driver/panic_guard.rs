@@ -8,15 +8,15 @@ use corelog_io::{IoError, IoOp, Platform};
 
 use super::Inner;
 use crate::appender::Appender;
-use crate::batch::Answer;
+use crate::batch::AppendResponder;
 
 /// Poisons the partition when it is dropped by a panic.
-pub(in crate::partition) struct PoisonOnPanic<P: Platform, A: Answer> {
+pub(in crate::partition) struct PoisonOnPanic<P: Platform, A: AppendResponder> {
     pub(in crate::partition) inner: Rc<Inner<P, A>>,
     on_panic: fn(&mut Appender<P::Disk, A>),
 }
 
-impl<P: Platform, A: Answer> PoisonOnPanic<P, A> {
+impl<P: Platform, A: AppendResponder> PoisonOnPanic<P, A> {
     /// After a panic, `on_panic` is called to mark the guarded step as no longer in flight.
     pub(in crate::partition) fn new(
         inner: Rc<Inner<P, A>>,
@@ -29,7 +29,7 @@ impl<P: Platform, A: Answer> PoisonOnPanic<P, A> {
     pub(in crate::partition) fn disarm(self) {}
 }
 
-impl<P: Platform, A: Answer> Drop for PoisonOnPanic<P, A> {
+impl<P: Platform, A: AppendResponder> Drop for PoisonOnPanic<P, A> {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             return;
@@ -48,9 +48,9 @@ impl<P: Platform, A: Answer> Drop for PoisonOnPanic<P, A> {
 
 /// Guards a close in progress. If the close panics, this releases the files and wakes the caller
 /// that is waiting for it.
-pub(super) struct ClosePanicGuard<P: Platform, A: Answer>(pub(super) Rc<Inner<P, A>>);
+pub(super) struct ClosePanicGuard<P: Platform, A: AppendResponder>(pub(super) Rc<Inner<P, A>>);
 
-impl<P: Platform, A: Answer> Drop for ClosePanicGuard<P, A> {
+impl<P: Platform, A: AppendResponder> Drop for ClosePanicGuard<P, A> {
     fn drop(&mut self) {
         if let Some(_promise) = self.0.close_promise.take() {
             drop(self.0.active_file.take());
@@ -60,9 +60,11 @@ impl<P: Platform, A: Answer> Drop for ClosePanicGuard<P, A> {
 }
 
 /// Ensures that the remaining acknowledgements are still sent if one callback panics.
-pub(super) struct AckPanicGuard<'a, P: Platform, A: Answer>(pub(super) &'a Rc<Inner<P, A>>);
+pub(super) struct AckPanicGuard<'a, P: Platform, A: AppendResponder>(
+    pub(super) &'a Rc<Inner<P, A>>,
+);
 
-impl<P: Platform, A: Answer> Drop for AckPanicGuard<'_, P, A> {
+impl<P: Platform, A: AppendResponder> Drop for AckPanicGuard<'_, P, A> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.spawn_driver();

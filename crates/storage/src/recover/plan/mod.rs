@@ -8,13 +8,13 @@ pub(super) mod tail;
 
 use corelog_format::Mark;
 
-use crate::config::{LogConfig, Place};
+use crate::config::{Location, LogConfig};
 use crate::dir::manifest::ManifestBounds;
 use crate::journal::backlog::BacklogEntry;
 
 /// The inputs to recovery that do not come from the partition's directory.
 pub(super) struct RecoveryContext<'a> {
-    pub(super) location: &'a Place,
+    pub(super) location: &'a Location,
     pub(super) config: &'a LogConfig,
     pub(super) journaled: &'a [BacklogEntry],
     /// When reopening after a fault, the point up to which this process has synced the segments.

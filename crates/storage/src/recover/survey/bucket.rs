@@ -7,7 +7,7 @@ use corelog_format::tier::PublishedManifest;
 use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
-use crate::config::Place;
+use crate::config::Location;
 use crate::resources::Shared;
 use crate::signal::run_with_deadline;
 use crate::tier::{TierError, has_elapsed, manifest_rebuild};
@@ -20,7 +20,7 @@ const MANIFEST_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// holds none of its messages.
 pub(crate) async fn fetch_published_manifest<P: Platform>(
     shared: &Shared<P>,
-    location: &Place,
+    location: &Location,
 ) -> Result<Option<PublishedManifest>, IoError> {
     let Some(tier) = shared.tier().filter(|_| !shared.has_replicas()) else { return Ok(None) };
     let failed = |why| IoError::new(IoOp::Fetch, tier.store.location(), why);

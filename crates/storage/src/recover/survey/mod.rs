@@ -22,7 +22,7 @@ use corelog_io::task::boxed;
 use corelog_io::{File, IoError, Platform, found, sort};
 
 use super::plan::DiskWritability;
-use crate::config::Place;
+use crate::config::Location;
 use crate::consumers::OffsetFilePresence;
 use crate::dir::DirReader;
 use crate::dir::manifest::{LoadedManifest, ManifestBounds, ManifestState};
@@ -291,7 +291,7 @@ impl DirSurvey {
     }
 
     /// Whether local files are lost, so that only the bucket can show which offsets were issued.
-    pub(super) fn needs_log_end_from_bucket(&self, location: &Place) -> bool {
+    pub(super) fn needs_log_end_from_bucket(&self, location: &Location) -> bool {
         self.dir_metadata.bucket_manifest_copy.is_none()
             && match self.durable_mark() {
                 Some(mark) => {

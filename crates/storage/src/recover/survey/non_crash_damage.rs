@@ -11,7 +11,7 @@ use corelog_io::{File, IoError};
 use super::DirSurvey;
 use super::torn::{BYTES_LEFT_BY_FIRST_TRUNCATION_STEP, SECTOR_BYTES, is_torn};
 use super::walk::TailWalkResult;
-use crate::config::{LogConfig, Place};
+use crate::config::{Location, LogConfig};
 use crate::dir::read_range_double_checked;
 use crate::recover::decision_table::WalkStopReason;
 use crate::segment::audit::READ_CHUNK_BYTES;
@@ -26,7 +26,7 @@ pub(crate) enum NonCrashDamage {
 }
 
 pub(super) async fn find_non_crash_damage<F: File>(
-    location: &Place,
+    location: &Location,
     config: &LogConfig,
     survey: &DirSurvey,
     walked: &TailWalkResult,

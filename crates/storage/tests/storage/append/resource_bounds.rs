@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::common::*;
 use corelog_io::sim::{Rng, Sim};
 use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, From, LogConfig, Partition, Place, Shared, SharedLimits};
+use corelog_storage::{Ack, From, Location, LogConfig, Partition, Shared, SharedLimits};
 
 /// Returns a simulator whose disk holds `count` segments of one batch each.
 fn sim_with_segments(count: u64) -> Sim {
@@ -120,7 +120,7 @@ fn cached_read_handles_are_closed_when_descriptors_run_out() {
         }
         assert!(log.stats().segments > 101, "it rolled: {:?}", log.stats());
         fill(0..30).await;
-        let other = Place { dir: default_location().dir.join("other"), ..default_location() };
+        let other = Location { dir: default_location().dir.join("other"), ..default_location() };
         let (other, report) =
             Log::open(shared.clone(), other, small_segment_config()).await.unwrap();
         assert!(report.created && report.damage.is_empty(), "{report:?}");
@@ -179,7 +179,7 @@ fn buffers_stay_within_the_limits_whatever_the_number_of_partitions() {
             let mut logs = Vec::new();
             for partition in 0..count {
                 let dir = default_location().dir.with_file_name(partition.to_string());
-                let place = Place { dir, partition_id: partition as u32, ..default_location() };
+                let place = Location { dir, partition_id: partition as u32, ..default_location() };
                 let config =
                     LogConfig { flush_after: Duration::from_secs(60), ..small_segment_config() };
                 let opened = Partition::open(shared.clone(), place, config).await;

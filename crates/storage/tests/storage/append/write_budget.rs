@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::common::*;
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, AdmittedBatch, From, Place, Shared, SharedLimits};
+use corelog_storage::{Ack, AdmittedBatch, From, Location, Shared, SharedLimits};
 
 /// Returns limits that allow only one write in flight.
 fn one_write_in_flight_limits() -> SharedLimits {
@@ -21,7 +21,7 @@ async fn open_partitions(sim: &Sim, count: u32, limits: SharedLimits) -> Vec<Log
     let mut logs = Vec::new();
     for number in 0..count {
         let dir = default_location().dir.with_file_name(number.to_string());
-        let place = Place { dir, partition_id: number, ..default_location() };
+        let place = Location { dir, partition_id: number, ..default_location() };
         let opened = Log::open(shared.clone(), place, small_segment_config()).await;
         logs.push(opened.expect("the partition opens").0);
     }

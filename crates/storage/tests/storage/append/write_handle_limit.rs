@@ -12,13 +12,13 @@ use bytes::Bytes;
 use corelog_io::sim::{Fault, Rng, Sim, SimPlatform, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{
-    Ack, AppendError, Appended, CloseError, From, LogConfig, Notice, Observer, Place, Shared,
+    Ack, AppendError, Appended, CloseError, From, Location, LogConfig, Notice, Observer, Shared,
     SharedLimits,
 };
 
-fn partition_location(number: usize) -> Place {
+fn partition_location(number: usize) -> Location {
     let dir = PathBuf::from(format!("/streams/1/topics/2/partitions/{number}"));
-    Place { dir, ..default_location() }
+    Location { dir, ..default_location() }
 }
 
 /// An observer that records the path of each `Notice::NoFile`.

@@ -13,8 +13,8 @@ use corelog_format::{
 };
 use corelog_io::sim::{Rng, Sim, SimPlatform};
 use corelog_storage::{
-    Ack, AdmittedBatch, Answer, AppendError, Appended, ConsumerKey, From, LogConfig, OpenError,
-    OpenReport, Partition, Place, PollError, PollQuery, Shared, SharedLimits,
+    Ack, AdmittedBatch, AppendError, AppendResponder, Appended, ConsumerKey, From, Location,
+    LogConfig, OpenError, OpenReport, Partition, PollError, PollQuery, Shared, SharedLimits,
 };
 
 /// All tests use this type, because a partition is compiled again for each type of reply.
@@ -27,8 +27,8 @@ pub struct AppendReply {
     panics: bool,
 }
 
-impl Answer for AppendReply {
-    fn answer(self, result: Result<Appended, AppendError>) {
+impl AppendResponder for AppendReply {
+    fn respond(self, result: Result<Appended, AppendError>) {
         assert!(!self.panics, "an answer that panics");
         let before = self.result.borrow_mut().replace(result);
         assert!(before.is_none(), "replied twice");
@@ -52,8 +52,8 @@ impl AppendReply {
 
 pub const PARTITION_ID: u32 = 7;
 
-pub fn default_location() -> Place {
-    Place {
+pub fn default_location() -> Location {
+    Location {
         root: PathBuf::from("/"),
         dir: PathBuf::from("/streams/1/topics/2/partitions/7"),
         partition_id: PARTITION_ID,

@@ -5,7 +5,7 @@ use crate::common::*;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_storage::{
-    Ack, AppendError, CloseError, From, LogConfig, OffsetError, OpenError, Place, PollError,
+    Ack, AppendError, CloseError, From, Location, LogConfig, OffsetError, OpenError, PollError,
     Shared, SharedLimits,
 };
 
@@ -19,7 +19,7 @@ async fn open_partitions(sim: &Sim, count: u32, config: &LogConfig) -> Vec<(Log,
     let mut logs = Vec::new();
     for number in 0..count {
         let dir = default_location().dir.join(number.to_string());
-        let place = Place { dir, ..default_location() };
+        let place = Location { dir, ..default_location() };
         let (log, _) = Log::open(shared.clone(), place, config.clone()).await.unwrap();
         logs.push((log, LogModel::default()));
     }
@@ -104,7 +104,7 @@ fn appends_to_several_partitions_are_refused_until_space_returns() {
             for (number, (_, model)) in logs.iter().enumerate() {
                 let dir = default_location().dir.join(number.to_string());
                 let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-                let place = Place { dir, ..default_location() };
+                let place = Location { dir, ..default_location() };
                 let (log, report) = Log::open(shared, place, config.clone()).await.unwrap();
                 assert_eq!(report.damage, []);
                 model.assert_matches(&log, &mut Rng::new(seed)).await;
@@ -266,7 +266,7 @@ fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
                 }
                 Err(error) => panic!("{error}"),
             }
-            let other = Place {
+            let other = Location {
                 dir: default_location().dir.join(format!("o{}", round % 3)),
                 ..default_location()
             };

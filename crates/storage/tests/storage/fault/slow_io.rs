@@ -5,10 +5,10 @@ use std::time::Duration;
 use crate::common::*;
 use corelog_io::sim::{Fault, Rng, Sim, SimPlatform, errno};
 use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, AppendError, From, LogConfig, Place, Shared, SharedLimits};
+use corelog_storage::{Ack, AppendError, From, Location, LogConfig, Shared, SharedLimits};
 
 async fn open_named_partition(shared: &Shared<SimPlatform>, name: &str, config: LogConfig) -> Log {
-    let place = Place { dir: default_location().dir.with_file_name(name), ..default_location() };
+    let place = Location { dir: default_location().dir.with_file_name(name), ..default_location() };
     Log::open(shared.clone(), place, config).await.unwrap().0
 }
 

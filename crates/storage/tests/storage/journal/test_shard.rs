@@ -12,8 +12,8 @@ use corelog_format::{JOURNAL_RING_AT, JournalHead, JournalRecord, SLOT_LEN, scan
 use corelog_io::Clock;
 use corelog_io::sim::{Rng, Sim, SimPlatform};
 use corelog_storage::{
-    Ack, AppendError, Journal, JournalConfig, JournalNotice, JournalStats, LogConfig, OpenError,
-    OpenReport, Place, Recovered, Shared, SharedLimits,
+    Ack, AppendError, Journal, JournalConfig, JournalNotice, JournalStats, Location, LogConfig,
+    OpenError, OpenReport, Recovered, Shared, SharedLimits,
 };
 
 use crate::common::*;
@@ -123,7 +123,7 @@ impl<'a> TestShard<'a> {
             }
             journal.restore(incarnation, replay);
             let place =
-                Place { dir: format!("/p{number}").into(), incarnation, ..default_location() };
+                Location { dir: format!("/p{number}").into(), incarnation, ..default_location() };
             let config = setup.config.clone();
             let opening = Log::open_journaled(shared.clone(), journal.clone(), place, config);
             let (log, report) = sim.run_until_halt(1 << 24, opening).ok_or(None)??;

@@ -12,7 +12,7 @@ use corelog_format::{SLOT_LEN, checksum};
 use corelog_io::sim::{Fault, FaultId, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{
-    Ack, AppendError, ConsumerKey, From, LogConfig, Notice, Observer, OffsetError, Place,
+    Ack, AppendError, ConsumerKey, From, Location, LogConfig, Notice, Observer, OffsetError,
     PollError, Shared, SharedLimits,
 };
 
@@ -166,7 +166,7 @@ fn idle_handles_are_closed_to_open_the_offsets_file() {
         log.close().await.unwrap();
         let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
         let shared = Shared::new(sim.platform().clone(), limits);
-        let other = Place { dir: default_location().dir.join("other"), ..default_location() };
+        let other = Location { dir: default_location().dir.join("other"), ..default_location() };
         let (other, _) = Log::open(shared.clone(), other, small_segment_config()).await.unwrap();
         for tag in 0..40 {
             append_and_flush(&other, &batch(tag, &[60_000]), Ack::Durable).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use corelog_io::sim::{Rng, Sim};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, From, LogConfig, Place, Shared, SharedLimits};
+use corelog_storage::{Ack, From, Location, LogConfig, Shared, SharedLimits};
 
 use crate::common::*;
 
@@ -30,7 +30,7 @@ fn check_read_amplification(
             LogConfig::default()
         };
         for number in 0..partitions {
-            let place = Place { dir: format!("/{number}").into(), ..default_location() };
+            let place = Location { dir: format!("/{number}").into(), ..default_location() };
             let open =
                 async || Log::open(shared.clone(), place.clone(), config.clone()).await.unwrap().0;
             let log = open().await;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::common::*;
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, From, LogConfig, Place, PollError, Shared, SharedLimits};
+use corelog_storage::{Ack, From, Location, LogConfig, PollError, Shared, SharedLimits};
 
 const PAYLOAD_LEN: usize = 20_000;
 const BATCH_COUNT: u64 = 300;
@@ -310,7 +310,7 @@ fn a_poll_over_its_buffer_budget_returns_early_instead_of_waiting() {
 #[test]
 fn cached_indexes_are_bounded_per_shard_and_trimming_frees_cached_data() {
     let sim = Sim::new(8);
-    let other = Place {
+    let other = Location {
         dir: default_location().dir.with_file_name("8"),
         partition_id: 8,
         ..default_location()

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use corelog_io::sim::{Fault, Sim, SimPlatform};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, From, LogConfig, Place, Shared, SharedLimits};
+use corelog_storage::{Ack, From, Location, LogConfig, Shared, SharedLimits};
 
 use crate::common::*;
 
@@ -20,7 +20,7 @@ async fn create_uncached_logs(
     let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
     let (bytes, mut logs) = (batch(1, &[1000; 100]), Vec::new());
     for number in 0..count {
-        let place = Place { dir: format!("/{number}").into(), ..default_location() };
+        let place = Location { dir: format!("/{number}").into(), ..default_location() };
         let open = async || Log::open(shared.clone(), place.clone(), LogConfig::default()).await;
         let log = open().await.unwrap().0;
         (0..batches).for_each(|_| _ = append(&log, &bytes, Ack::Appended));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use corelog_format::{BatchBuilder, BatchHeader, Message};
 use corelog_io::IoOp;
 use corelog_io::sim::Sim;
-use corelog_storage::{Ack, From, LogConfig, Place, Shared, SharedLimits};
+use corelog_storage::{Ack, From, Location, LogConfig, Shared, SharedLimits};
 
 fn batch_with_payload(payload: &[u8]) -> Bytes {
     let mut builder = BatchBuilder::new();
@@ -67,7 +67,7 @@ fn a_batch_whose_header_starts_with_zeros_is_found_after_any_number_of_zeros() {
         let sim = Sim::new(gap as u64);
         sim.disk().put(log_file(0), &file).unwrap();
         sim.run(async {
-            let place = Place { partition_id: 0, ..default_location() };
+            let place = Location { partition_id: 0, ..default_location() };
             let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
             let (log, report) = Log::open(shared, place, LogConfig::default()).await.unwrap();
             assert_eq!(report.damage.len(), 1, "gap {gap}");

@@ -299,7 +299,7 @@ fn opening_fails_for_another_incarnation_but_not_for_a_damaged_manifest() {
     let path = default_location().dir.join(corelog_storage::MANIFEST_FILE);
     let kept = sim.disk().contents(&path).unwrap();
     sim.run(async {
-        let other = corelog_storage::Place { incarnation: 4, ..default_location() };
+        let other = corelog_storage::Location { incarnation: 4, ..default_location() };
         let shared = corelog_storage::Shared::new(sim.platform().clone(), SharedLimits::default());
         let opened = Log::open(shared, other, LogConfig::default()).await;
         let Err(error) = opened.map(|_| ()) else { panic!("another incarnation was opened") };

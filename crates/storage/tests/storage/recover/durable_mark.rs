@@ -8,7 +8,7 @@ use crate::common::*;
 use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot, checksum};
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, LogConfig, MANIFEST_FILE, OpenDamage, OpenError, Place, Shared};
+use corelog_storage::{Ack, Location, LogConfig, MANIFEST_FILE, OpenDamage, OpenError, Shared};
 
 fn manifest_path() -> std::path::PathBuf {
     default_location().dir.join(MANIFEST_FILE)
@@ -224,7 +224,7 @@ fn another_incarnation_is_refused_even_with_one_damaged_manifest_slot() {
             sim.disk().flip_bit(manifest_path(), slot + 40, 1).unwrap();
         }
         sim.run(async {
-            let other = Place { incarnation: 4, ..default_location() };
+            let other = Location { incarnation: 4, ..default_location() };
             let shared = Shared::new(sim.platform().clone(), Default::default());
             let opened = Log::open(shared, other, LogConfig::default()).await.map(|_| ());
             let Err(OpenError::OtherIncarnation { found: 3, expected: 4, .. }) = opened else {

@@ -14,7 +14,7 @@ use corelog_io::sim::{Fault, Image, Sim, SimPlatform, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::canary::{self, Canary};
 use corelog_storage::{
-    Ack, AdmittedBatch, From, Journal, MANIFEST_FILE, Place, Shared, SharedLimits,
+    Ack, AdmittedBatch, From, Journal, Location, MANIFEST_FILE, Shared, SharedLimits,
 };
 use corelog_testkit::{sample_or_full_size, selected_sample_index};
 
@@ -51,7 +51,7 @@ struct RecoveredState {
 struct RecoveryPlanCase {
     disk_image: Image,
     startup_mode: StartupMode,
-    location: Place,
+    location: Location,
 }
 
 impl RecoveryPlanCase {
@@ -60,7 +60,7 @@ impl RecoveryPlanCase {
         let startup = build_partition_directory(&sim, kind);
         let place = match startup {
             StartupMode::Journaled => {
-                Place { dir: "/p0".into(), incarnation: 10, ..default_location() }
+                Location { dir: "/p0".into(), incarnation: 10, ..default_location() }
             }
             _ => default_location(),
         };

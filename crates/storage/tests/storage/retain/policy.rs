@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use corelog_io::Clock;
 use corelog_io::sim::Sim;
-use corelog_storage::{Ack, From, Place, Policy, Retention, Shared, SharedLimits};
+use corelog_storage::{Ack, From, Location, Policy, Retention, Shared, SharedLimits};
 
 use crate::common::*;
 
@@ -107,7 +107,7 @@ fn a_clock_jump_affects_only_the_partition_written_during_it() {
         let ahead = stamp(default_location()).await;
         sim.clock().step(-YEAR_US);
         assert!(
-            stamp(Place { dir: "/other".into(), ..default_location() }).await
+            stamp(Location { dir: "/other".into(), ..default_location() }).await
                 <= sim.clock().now_us()
         );
         assert!(stamp(default_location()).await > ahead);

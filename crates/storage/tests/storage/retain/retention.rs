@@ -9,7 +9,7 @@ use corelog_format::{BatchBuilder, Message};
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, align_up};
 use corelog_storage::{
-    Ack, From, LogConfig, MANIFEST_FILE, Partition, Place, PollError, Retention, RetentionWait,
+    Ack, From, Location, LogConfig, MANIFEST_FILE, Partition, PollError, Retention, RetentionWait,
     Shared, SharedLimits,
 };
 
@@ -370,7 +370,7 @@ fn check_disk_usage_of_idle_partitions() {
         let mut all = Vec::new();
         for partition in 0..1_000_u32 {
             let dir = default_location().dir.with_file_name(partition.to_string());
-            let place = Place { dir, partition_id: partition, ..default_location() };
+            let place = Location { dir, partition_id: partition, ..default_location() };
             let opened = Partition::open(shared.clone(), place, LogConfig::default()).await;
             let (log, _): (Log, _) = opened.unwrap();
             all.push(log);

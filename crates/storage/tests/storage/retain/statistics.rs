@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use corelog_io::sim::Sim;
-use corelog_storage::{Ack, Figures};
+use corelog_storage::{Ack, LogSize};
 
 /// Returns the expected segment count, bytes, messages and last offset for the batches from index
 /// `first_kept_batch` on.
@@ -17,8 +17,8 @@ fn expected_sizes_and_last_offset(
     (segment_offsets(sim).len(), bytes, messages, model.end_offset().checked_sub(1))
 }
 
-fn reported_sizes_and_last_offset(figures: Figures) -> (usize, u64, u64, Option<u64>) {
-    let Figures { segments, bytes, messages, last_offset, .. } = figures;
+fn reported_sizes_and_last_offset(figures: LogSize) -> (usize, u64, u64, Option<u64>) {
+    let LogSize { segments, bytes, messages, last_offset, .. } = figures;
     (segments, bytes, messages, last_offset)
 }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use corelog_io::sim::{Sim, SimPlatform};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{
-    Ack, Devices, IoClass, IoQueueStats, Journal, JournalConfig, LogConfig, Place, Shared,
+    Ack, Devices, IoClass, IoQueueStats, Journal, JournalConfig, Location, LogConfig, Shared,
     SharedLimits,
 };
 
@@ -57,8 +57,11 @@ impl TestShard {
         );
         let journal = Journal::new(shared.clone(), |notice| panic!("{notice:?}"));
         let open = |incarnation| {
-            let place =
-                Place { dir: format!("/p{incarnation}").into(), incarnation, ..default_location() };
+            let place = Location {
+                dir: format!("/p{incarnation}").into(),
+                incarnation,
+                ..default_location()
+            };
             let opening =
                 Log::open_journaled(shared.clone(), journal.clone(), place, LogConfig::default());
             sim.run(opening).unwrap().0

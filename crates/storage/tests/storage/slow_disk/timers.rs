@@ -97,7 +97,7 @@ fn a_file_that_hangs_fails_or_cannot_be_opened_does_not_delay_the_syncs_of_other
         shard.shared = Shared::new(shard.sim.platform().clone(), limits);
         shard.shared.set_sync_interval(SYNC_INTERVAL);
         for index in 0..5 {
-            let place = Place { dir: format!("/p{index}").into(), ..default_location() };
+            let place = Location { dir: format!("/p{index}").into(), ..default_location() };
             let opening = Log::open(shard.shared.clone(), place, LogConfig::default());
             shard.logs.push(shard.sim.run(opening).unwrap().0);
             append_to_each(&shard.logs[index..]);

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use corelog_format::tier::MANIFEST_COPY_FILE;
-use corelog_storage::{ACCEPT_LOSS, Ack, From, LogConfig, OpenDamage, Place, PollError};
+use corelog_storage::{ACCEPT_LOSS, Ack, From, Location, LogConfig, OpenDamage, PollError};
 
 use super::{TestNode, TestWorld};
 use crate::common::{
@@ -148,7 +148,7 @@ fn a_lost_directory_is_served_from_the_bucket_and_writable_once_the_loss_is_acce
         let open = |dir: std::path::PathBuf| {
             Log::open(
                 shared.clone(),
-                Place { root: dir.clone(), dir, ..default_location() },
+                Location { root: dir.clone(), dir, ..default_location() },
                 LogConfig::default(),
             )
         };

@@ -7,7 +7,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use corelog_io::store::{ObjectStore, Request, Upload, Version};
 use corelog_io::task::join_all;
-use corelog_storage::{Condition, Operation, Place, Verdict};
+use corelog_storage::{Condition, Location, Operation, Verdict};
 
 use super::*;
 use crate::common::append;
@@ -92,7 +92,7 @@ async fn restart_with_slow_store(
         async move {
             Log::open(
                 shared,
-                Place { dir, incarnation, ..default_location() },
+                Location { dir, incarnation, ..default_location() },
                 LogConfig::default(),
             )
             .await
@@ -222,7 +222,7 @@ fn a_directory_stops_counting_as_outdated_once_no_partition_is_behind_the_bucket
     world.sim.run(async {
         let open_other = async |shared| {
             let dir = default_location().dir.with_file_name("other");
-            let location = Place { dir, incarnation: 4, ..default_location() };
+            let location = Location { dir, incarnation: 4, ..default_location() };
             Log::open(shared, location, LogConfig::default()).await.unwrap().0
         };
         let node = world.start_node().await;
