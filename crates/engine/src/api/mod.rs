@@ -5,7 +5,9 @@
 //! | `builder`, `engine` | opening and closing the engine |
 //! | `client`, `shard_context` | calls from any thread, and from code that runs on a shard |
 //! | `catalog`, `router` | streams and topics; lock-free routing for one thread |
+//! | `topic_lookup` | finding and creating topics by name, for handles |
 //! | `changes_in_flight` | the catalog changes that a lookup may have to wait for |
+//! | `topic_creations` | group commit for new topics |
 //! | `overflow_queue` | the requests of handles that wait for capacity |
 //! | `groups`, `member_futures` | consumer group membership; a member's polls and stores |
 //! | `stats`, `error` | engine statistics; errors of closing and reopening |
@@ -44,3 +46,5 @@ pub(crate) mod shard_context;
 pub(crate) mod shard_main;
 pub(crate) mod stats;
 pub(crate) mod tail;
+pub(crate) mod topic_creations;
+mod topic_lookup;

@@ -2,6 +2,7 @@
 
 use std::error::Error as StdError;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::{fmt, io, iter};
 
 use corelog_io::store::{StoreError, StoreErrorKind};
@@ -15,6 +16,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// The error of any operation. The errors in [`error`], and `std::io::Error`, convert into it with
 /// `?`.
 ///
+/// The message of a handle's error names its stream and topic.
+///
 /// It dereferences to the original error, so `downcast_ref` gives the details:
 ///
 /// ```
@@ -24,7 +27,11 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// assert!(error.is_retryable() && !error.may_be_stored());
 /// assert!(matches!(error.downcast_ref(), Some(AppendError::Busy)));
 /// ```
-pub struct Error(Box<dyn StdError + Send + Sync>);
+pub struct Error {
+    cause: Box<dyn StdError + Send + Sync>,
+    /// What the failed request was about, such as `topic "shop/orders"`.
+    subject: Option<Arc<str>>,
+}
 
 /// Whether `$error` downcasts to the type of one of the patterns, and matches that pattern.
 macro_rules! is {
@@ -34,6 +41,16 @@ macro_rules! is {
 }
 
 impl Error {
+    /// Makes the message begin with `subject`, unless it names its topic already.
+    #[must_use]
+    pub(crate) fn about(mut self, subject: &Arc<str>) -> Error {
+        use error::TopicError::{Deleted, NoSuchPartition, PartitionNotSelected};
+        if !is!(self, Deleted { .. } | NoSuchPartition { .. } | PartitionNotSelected { .. }) {
+            self.subject.get_or_insert_with(|| Arc::clone(subject));
+        }
+        self
+    }
+
     /// True if the same call is safe to repeat and may succeed later. The cause is overload,
     /// another operation in progress, a lack of space or descriptors, or a failed read or object
     /// store request. The cause may persist, so back off and limit the attempts.
@@ -43,7 +60,7 @@ impl Error {
     /// is always false if [`Error::may_be_stored`] is true.
     pub fn is_retryable(&self) -> bool {
         let took_effect = self.may_be_stored() || is!(self, ChangeError::Partition { .. });
-        let first: &(dyn StdError + 'static) = &*self.0;
+        let first: &(dyn StdError + 'static) = &*self.cause;
         !took_effect && iter::successors(Some(first), |error| (*error).source()).any(is_transient)
     }
 
@@ -117,13 +134,14 @@ impl Deref for Error {
     type Target = dyn StdError + Send + Sync;
 
     fn deref(&self) -> &Self::Target {
-        &*self.0
+        &*self.cause
     }
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
+        self.subject.iter().try_for_each(|subject| write!(f, "{subject}: "))?;
+        fmt::Display::fmt(&self.cause, f)
     }
 }
 
@@ -131,13 +149,13 @@ impl fmt::Display for Error {
 /// shows the structure.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if f.alternate() { fmt::Debug::fmt(&self.0, f) } else { fmt::Display::fmt(&self.0, f) }
+        if f.alternate() { fmt::Debug::fmt(&self.cause, f) } else { fmt::Display::fmt(self, f) }
     }
 }
 
 impl StdError for Error {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        self.0.source()
+        self.cause.source()
     }
 }
 
@@ -145,7 +163,7 @@ macro_rules! convert {
     ($($source:ty),+ $(,)?) => {$(
         impl From<$source> for Error {
             fn from(error: $source) -> Error {
-                Error(Box::new(error))
+                Error { cause: Box::new(error), subject: None }
             }
         }
     )+};

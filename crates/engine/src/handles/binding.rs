@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use corelog_format::Identifier;
 use corelog_io::counted::Mutex;
-use corelog_shard::{AppendError, Call, ControlError, OffsetError, PartitionId, Unavailable};
+use corelog_shard::{
+    AppendError, Call, ControlError, OffsetError, PartitionId, PollError, Unavailable,
+};
 use futures_timer::Delay;
 
 use super::lane::Lane;
@@ -34,9 +36,13 @@ pub(super) struct Binding {
     identity: Resolved,
     pub(super) stream_id: u32,
     pub(super) topic_id: u32,
+    /// `stream/topic`, when the binding was made.
     pub(super) name: String,
+    stream_name_len: usize,
     /// The number of partitions when the binding was made.
     pub(super) initial_partitions: u32,
+    /// The incarnations of those partitions.
+    incarnations: Vec<u64>,
     lanes_by_partition: Mutex<HashMap<Option<u32>, Arc<Lane>>>,
     /// Set once the handle has requested or reported the topic's deletion. The shards learn of that
     /// later than the catalog, so from then on every append asks the catalog.
@@ -50,6 +56,9 @@ impl Binding {
         // known to be deleted, and this one is not.
         let bind = |model: &CatalogModel, identity: Resolved| {
             let (stream_id, topic_id) = (identity.stream.id, identity.topic?.id);
+            let partitions = model.topic_options(stream_id, topic_id)?.config().partitions;
+            let incarnation =
+                |number| model.incarnation(PartitionId::new(stream_id, topic_id, number));
             Some(Binding {
                 clients: HandleClients {
                     for_appends: clients.for_appends.pinned(),
@@ -60,12 +69,36 @@ impl Binding {
                 stream_id,
                 topic_id,
                 name: format!("{stream}/{topic}"),
-                initial_partitions: model.topic_options(stream_id, topic_id)?.config().partitions,
+                stream_name_len: stream.len(),
+                initial_partitions: partitions,
+                incarnations: (0..partitions).map_while(incarnation).collect(),
                 lanes_by_partition: Mutex::default(),
                 may_be_deleted: AtomicBool::new(false),
             })
         };
         clients.client.catalog().with_served_topic(stream, topic, bind)?
+    }
+
+    /// The names of the stream and the topic.
+    pub(super) fn names(&self) -> (&str, &str) {
+        (&self.name[..self.stream_name_len], &self.name[self.stream_name_len + 1..])
+    }
+
+    pub(super) fn created_us(&self) -> Option<u64> {
+        self.identity.topic.map(|topic| topic.created_us)
+    }
+
+    /// The prefix of errors. It names `partition` unless that is the topic's only one.
+    pub(super) fn subject(&self, partition: Option<u32>) -> Arc<str> {
+        let topic = topic_subject(&self.name);
+        match partition.filter(|number| *number > 0 || self.initial_partitions > 1) {
+            Some(number) => format!("{topic}, partition {number}").into(),
+            None => topic,
+        }
+    }
+
+    pub(super) fn partition_id(&self, number: u32) -> PartitionId {
+        PartitionId::new(self.stream_id, self.topic_id, number)
     }
 
     pub(super) fn client(&self) -> &Client {
@@ -80,7 +113,12 @@ impl Binding {
         let new = || {
             let target =
                 AppendTarget { topic: self.identity, topic_name: self.name.clone(), partition };
-            Arc::new(Lane::new(target, Arc::clone(&self.clients.dropped_failures)))
+            let incarnation = partition.and_then(|number| {
+                let added_since = || self.client().catalog().incarnation(self.partition_id(number));
+                self.incarnations.get(number as usize).copied().or_else(added_since)
+            });
+            let failures = Arc::clone(&self.clients.dropped_failures);
+            Arc::new(Lane::new(target, self.subject(partition), incarnation.unwrap_or(0), failures))
         };
         let mut lanes = self.lanes_by_partition.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(lanes.entry(partition).or_insert_with(new))
@@ -97,13 +135,18 @@ impl Binding {
         if !self.may_be_deleted.load(Ordering::Acquire) {
             return Ok(());
         }
-        let changes = &self.client().control.changes_in_flight;
-        if self.look_up(|model| changes.may_alter(model, self.identity))? {
+        if self.may_be_altered()? {
             return Err(TopicError::Deleted { name: self.name.clone() }.into());
         }
         self.may_be_deleted.store(false, Ordering::Release);
         // A deletion that another thread has reported meanwhile sets the flag again.
         self.look_up(|_| ())
+    }
+
+    /// Whether a catalog change in flight may alter, rename or delete the topic.
+    pub(super) fn may_be_altered(&self) -> Result<bool> {
+        let changes = &self.client().control.changes_in_flight;
+        self.look_up(|model| changes.may_alter(model, self.identity))
     }
 
     /// Reads the catalog, if it still lists the topic.
@@ -134,7 +177,7 @@ impl Binding {
         let (binding, stream, topic) = (Arc::clone(self), self.stream_id, self.topic_id);
         let catalog =
             self.client().catalog().only_if(stream.into(), Some(topic.into()), self.identity);
-        let changed = retry_while_busy(move || change(&catalog, stream, topic));
+        let changed = submit_change(&self.clients, catalog, move |it| change(it, stream, topic));
         async move { changed.await.map_err(|error| binding.explain(error)) }
     }
 
@@ -175,6 +218,24 @@ impl Binding {
     }
 }
 
+/// The result of [`submit_change`].
+pub(super) type Submitted<T> = Pin<Box<dyn Future<Output = Result<T>> + Send>>;
+
+/// Submits a change to `catalog`, after the earlier changes of all handles.
+pub(super) fn submit_change<T: Send + 'static>(
+    _clients: &HandleClients,
+    catalog: Catalog,
+    change: impl Fn(&Catalog) -> Change<T> + Send + 'static,
+) -> Submitted<T> {
+    let changed = retry_while_busy(move || change(&catalog));
+    Box::pin(async move { Ok(changed.await?) })
+}
+
+/// The prefix of the errors of the topic `name`, which is `stream/topic`.
+pub(super) fn topic_subject(name: &str) -> Arc<str> {
+    format!("topic {name:?}").into()
+}
+
 /// Makes the first attempt now, and further ones with backoff while the result is `Busy`.
 pub(super) fn retry_while_busy<T, E: MayBeBusy, F>(
     attempt: impl Fn() -> F + Send + 'static,
@@ -209,6 +270,18 @@ impl MayBeBusy for AppendError {
 impl MayBeBusy for ChangeError {
     fn is_busy(&self) -> bool {
         matches!(self, ChangeError::Busy)
+    }
+}
+
+impl MayBeBusy for PollError {
+    fn is_busy(&self) -> bool {
+        matches!(self, PollError::Busy)
+    }
+}
+
+impl MayBeBusy for Error {
+    fn is_busy(&self) -> bool {
+        self.downcast_ref().is_some_and(PollError::is_busy)
     }
 }
 

@@ -1,5 +1,6 @@
 //! A named consumer's stored position.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use corelog_format::Identifier;
@@ -42,15 +43,15 @@ impl Consumer {
             .binding
             .look_up(|model| model.consumer_group_id(stream, topic_id, partition, &name));
         match found {
-            Ok(Some(id)) => return Pending::ready(Ok(Consumer::new(handle, name, id))),
+            Ok(Some(id)) => return topic.pending(ready(Ok(Consumer::new(handle, name, id)))),
             Ok(None) => {}
-            Err(error) => return Pending::failed(error),
+            Err(error) => return topic.failed(error),
         }
         let group = Arc::clone(&name);
         let created = topic.binding.change(move |catalog, stream, topic| {
             catalog.create_consumer(stream, topic, partition, &group)
         });
-        Pending::new(async move { Ok(Consumer::new(handle, name, created.await?)) })
+        topic.pending(async move { Ok(Consumer::new(handle, name, created.await?)) })
     }
 
     /// The consumer's name.
@@ -76,16 +77,19 @@ impl Consumer {
     /// committed in this partition, and the other errors of [`Client::store_offset`](crate::Client::store_offset).
     pub fn commit(&self, offset: u64) -> Pending<()> {
         let ack = self.topic.ack;
-        self.key().map_or_else(Pending::failed, |key| {
-            self.topic.request(move |client, id| client.store_offset(id, key, offset, ack), |()| ())
-        })
+        match self.key() {
+            Ok(key) => self
+                .topic
+                .request(move |client, id| client.store_offset(id, key, offset, ack), drop),
+            Err(error) => self.topic.failed(error),
+        }
     }
 
     /// Returns the offset of the next message to process. [Trimming](Topic::trim) to it deletes the
     /// processed messages.
     pub fn position(&self) -> Pending<u64> {
         let (next, offsets) = (self.offset_after_commit(), self.topic.offsets());
-        Pending::new(async move { Ok(next.await?.max(offsets.await?.start)) })
+        self.topic.pending(async move { Ok(next.await?.max(offsets.await?.start)) })
     }
 
     /// Deletes the consumer with its positions in all partitions, so that it no longer holds retention.
@@ -93,7 +97,7 @@ impl Consumer {
     pub fn delete(&self) -> Pending<()> {
         let group = self.group_id;
         let binding = &self.topic.binding;
-        Pending::new(
+        self.topic.pending(
             binding
                 .change(move |catalog, stream, topic| catalog.delete_group(stream, topic, group)),
         )
@@ -102,9 +106,10 @@ impl Consumer {
     /// Returns the offset after the last committed one, or 0.
     fn offset_after_commit(&self) -> Pending<u64> {
         let after = |stored: Option<u64>| stored.map_or(0, |offset| offset.saturating_add(1));
-        self.key().map_or_else(Pending::failed, |key| {
-            self.topic.request(move |client, id| client.offset(id, key), after)
-        })
+        match self.key() {
+            Ok(key) => self.topic.request(move |client, id| client.offset(id, key), after),
+            Err(error) => self.topic.failed(error),
+        }
     }
 
     /// Returns the key of the stored position, unless the consumer was deleted.

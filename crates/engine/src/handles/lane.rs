@@ -26,6 +26,10 @@ const UNAWARE_THREADS_MAX: usize = 256;
 
 pub(super) struct Lane {
     pub(super) target: AppendTarget,
+    /// The prefix of the handle's errors.
+    pub(super) subject: Arc<str>,
+    /// The partition's incarnation when the handle was made, or 0 if no partition is selected.
+    pub(super) incarnation: u64,
     pub(super) sequence: Sequence,
     dropped_failures: Arc<DroppedFailures>,
     /// Whether `state.refusals` has an entry.
@@ -55,10 +59,17 @@ pub(super) struct Origin {
 }
 
 impl Lane {
-    pub(super) fn new(target: AppendTarget, dropped_failures: Arc<DroppedFailures>) -> Lane {
+    pub(super) fn new(
+        target: AppendTarget,
+        subject: Arc<str>,
+        incarnation: u64,
+        dropped_failures: Arc<DroppedFailures>,
+    ) -> Lane {
         Lane {
             reported_count: dropped_failures.reported_count(&target).into(),
             target,
+            subject,
+            incarnation,
             sequence: Sequence::default(),
             dropped_failures,
             has_refusals: AtomicBool::new(false),

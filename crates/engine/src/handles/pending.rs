@@ -1,8 +1,9 @@
 //! The result of a handle's request.
 
 use std::fmt;
-use std::future::{self, Future};
+use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use corelog_shard::{AppendError, ShardThread};
@@ -22,20 +23,17 @@ pub struct Pending<T>(State<T>);
 
 enum State<T> {
     Append(Append, fn(Appended) -> T),
-    Other(Pin<Box<dyn Future<Output = Result<T>> + Send>>),
+    /// The text is the subject of its errors.
+    Other(Pin<Box<dyn Future<Output = Result<T>> + Send>>, Arc<str>),
 }
 
 impl<T: Send + 'static> Pending<T> {
-    pub(super) fn new(future: impl Future<Output = Result<T>> + Send + 'static) -> Self {
-        Pending(State::Other(Box::pin(future)))
-    }
-
-    pub(super) fn ready(result: Result<T>) -> Self {
-        Pending::new(future::ready(result))
-    }
-
-    pub(super) fn failed(error: Error) -> Self {
-        Pending::ready(Err(error))
+    /// The errors of `future` get `subject` as a prefix.
+    pub(super) fn new(
+        subject: Arc<str>,
+        future: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Self {
+        Pending(State::Other(Box::pin(future), subject))
     }
 
     pub(super) fn from_append(append: Append, finish: fn(Appended) -> T) -> Self {
@@ -51,13 +49,13 @@ impl<T> Pending<T> {
     pub fn wait(self) -> Result<T> {
         match self.0 {
             State::Append(append, finish) => append.wait().map(finish),
-            State::Other(mut future) if ShardThread::is_current() => {
+            State::Other(mut future, subject) if ShardThread::is_current() => {
                 match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-                    Poll::Ready(result) => result,
-                    Poll::Pending => Err(AppendError::OnShard.into()),
+                    Poll::Ready(result) => result.map_err(|error| error.about(&subject)),
+                    Poll::Pending => Err(Error::from(AppendError::OnShard).about(&subject)),
                 }
             }
-            State::Other(future) => futures_lite::future::block_on(future),
+            State::Other(..) => futures_lite::future::block_on(self),
         }
     }
 }
@@ -68,7 +66,9 @@ impl<T> Future for Pending<T> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<T>> {
         match &mut self.get_mut().0 {
             State::Append(append, finish) => append.poll(cx).map_ok(*finish),
-            State::Other(future) => future.as_mut().poll(cx),
+            State::Other(future, subject) => {
+                future.as_mut().poll(cx).map_err(|error| error.about(subject))
+            }
         }
     }
 }

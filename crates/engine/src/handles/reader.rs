@@ -61,7 +61,7 @@ impl Reader {
     /// Makes a new reader begin at the offset that `start` returns.
     pub(super) fn starting_at(mut self, start: Pending<u64>) -> Reader {
         self.initial = self.initial.map(|initial| {
-            Pending::new(async move {
+            Pending::new(self.binding.subject(None), async move {
                 let start = Some(start.await?);
                 Ok(InitialState { start, ..initial.await? })
             })
@@ -70,7 +70,7 @@ impl Reader {
     }
 
     pub(super) fn failed(binding: Arc<Binding>, error: Error) -> Reader {
-        let initial = Some(Pending::failed(error));
+        let initial = Some(Pending::new(binding.subject(None), async { Err(error) }));
         Reader { binding, initial, tail: None, timeout: None, failure: None }
     }
 
@@ -121,7 +121,7 @@ impl Reader {
     /// Returns the next wait of a reader that has a timeout and has failed.
     fn repeated_failure(&self) -> Option<Pending<InitialState>> {
         let (timeout, cause) = (self.timeout?.min(FOREVER), self.failure.clone()?);
-        Some(Pending::new(async move {
+        Some(Pending::new(self.binding.subject(None), async move {
             Delay::new(timeout).await;
             Err(TopicError::ReaderFailed { cause }.into())
         }))

@@ -17,7 +17,7 @@ use super::{Consumer, Pending, Reader};
 use crate::api::tail::Tail;
 use crate::catalog::{PartitionIncarnation, partition_for_key};
 use crate::error::TopicError;
-use crate::{Error, Poll, Result, TopicUpdate};
+use crate::{Error, Poll, Record, Result, TopicConfig, TopicUpdate};
 
 /// A handle for one topic, from [`Engine::topic`](crate::Engine::topic). It is cheap to clone, `Send`
 /// and `Sync`.
@@ -46,6 +46,27 @@ impl Topic {
     pub(super) fn new(binding: Binding) -> Topic {
         let lane = binding.lane((binding.initial_partitions == 1).then_some(0));
         Topic { binding: Arc::new(binding), lane, ack: Ack::Durable }
+    }
+
+    /// The name of the topic's stream, when the handle was made.
+    pub fn stream(&self) -> &str {
+        self.binding.names().0
+    }
+
+    /// The topic's name, when the handle was made.
+    pub fn name(&self) -> &str {
+        self.binding.names().1
+    }
+
+    /// Returns the topic's current settings.
+    ///
+    /// # Errors
+    /// The topic was deleted.
+    pub fn config(&self) -> Result<TopicConfig> {
+        let Binding { stream_id, topic_id, .. } = *self.binding;
+        let options =
+            self.binding.look_up(|model| model.topic_options(stream_id, topic_id).cloned())?;
+        Ok(options.expect("the catalog lists the topic").config().clone())
     }
 
     /// Appends one message, and returns its offset once it is durable. `message` is a payload, such as a
@@ -89,11 +110,44 @@ impl Topic {
         let (lane, run) = (Arc::clone(&self.lane), self.lane.sequence.current_run());
         let refusal = lane.check_no_refusal(thread::current().id());
         let flushed = self.request(|client, id| client.flush(id, Ack::Durable), |()| ());
-        Pending::new(async move {
+        self.pending(async move {
             match flushed.await {
                 Err(error) if !error.may_be_stored() => Err(error),
                 // A fault implies the failures before it.
                 flushed => flushed.and(lane.report_failures(&run)).and(refusal),
+            }
+        })
+    }
+
+    /// Returns the message at `offset`, or `None` if it is deleted or not appended yet. This reads
+    /// little more than the message's batch.
+    ///
+    /// # Errors
+    /// A [`PollError`](crate::error::PollError), such as `Corrupt` if the message is damaged.
+    pub fn get(&self, offset: u64) -> Pending<Option<Record>> {
+        let topic = self.clone();
+        let query = Poll::offset(offset).max_messages(1).into();
+        let poll = move || topic.request(move |client, id| client.poll(id, query), |it| it);
+        // A poll does not wait for earlier appends and trims.
+        let polled = match has_unawaited_changes() {
+            true => Err((self.offsets(), poll)),
+            false => Ok(retry_while_busy(poll)),
+        };
+        let topic = self.clone();
+        self.pending(async move {
+            let polled = match polled {
+                Ok(polled) => polled.await,
+                Err((offsets, poll)) => {
+                    offsets.await?;
+                    retry_while_busy(poll).await
+                }
+            };
+            // The poll of a deleted offset reads the first stored message instead.
+            match polled {
+                Ok(records) if records.first_offset() != Some(offset) => Ok(None),
+                Ok(records) => Ok(records.into_iter().next().transpose()?),
+                Err(_) if offset < topic.offsets().await?.start => Ok(None),
+                Err(error) => Err(error),
             }
         })
     }
@@ -134,12 +188,19 @@ impl Topic {
     /// Returns the stored size of the messages in bytes, including their headers. If no partition is
     /// selected, it is the size of all partitions.
     pub fn size(&self) -> Pending<u64> {
-        let (stream, topic) = (self.binding.stream_id, self.binding.topic_id);
-        let scope = self.id().map_or(Scope::Topic { stream, topic }, Scope::Partition);
-        let (client, binding) = (self.binding.client().clone(), Arc::clone(&self.binding));
-        let figures = retry_while_busy(move || client.figures(scope));
-        Pending::new(async move {
-            let bytes = figures.await?.iter().map(|(_, figures)| figures.bytes).sum();
+        let binding = Arc::clone(&self.binding);
+        let request = |number| {
+            let id = binding.partition_id(number);
+            binding.submit(id, move |client| {
+                client.shards().figures(client.shards().owner(id), Scope::Partition(id))
+            })
+        };
+        let requests = self.partition_numbers().map(|numbers| Vec::from_iter(numbers.map(request)));
+        self.pending(async move {
+            let mut bytes = 0;
+            for request in requests? {
+                bytes += request.await?.iter().map(|(_, size)| size.bytes).sum::<u64>();
+            }
             binding.look_up(|_| bytes)
         })
     }
@@ -176,7 +237,7 @@ impl Topic {
     /// The errors of [`Client::delete_before`](crate::Client::delete_before), such as `BeyondEnd` if
     /// `offset` is above the offset of the next message.
     pub fn trim(&self, offset: u64) -> Pending<()> {
-        Pending::new(track_trim(
+        self.pending(track_trim(
             self.request(move |client, id| client.delete_before(id, offset), drop),
         ))
     }
@@ -207,7 +268,7 @@ impl Topic {
     pub fn delete(&self) -> Pending<()> {
         let deleted = self.binding.change(|catalog, stream, id| catalog.delete_topic(stream, id));
         self.binding.expect_deletion();
-        Pending::new(deleted)
+        self.pending(deleted)
     }
 
     /// Returns the number of partitions.
@@ -215,10 +276,7 @@ impl Topic {
     /// # Errors
     /// The topic was deleted.
     pub fn partition_count(&self) -> Result<u32> {
-        let Binding { stream_id, topic_id, .. } = *self.binding;
-        self.binding.look_up(|model| {
-            model.topic_options(stream_id, topic_id).map_or(0, |it| it.config().partitions)
-        })
+        Ok(self.config()?.partitions)
     }
 
     /// Returns a handle for partition `number`, counted from 0. If the catalog has removed that partition
@@ -274,11 +332,24 @@ impl Topic {
         [self.binding.stream_id, self.binding.topic_id].map(Identifier::Numeric)
     }
 
-    fn with_id<T: Send + 'static>(
+    /// The selected partition, or else all.
+    pub(super) fn partition_numbers(&self) -> Result<Range<u32>> {
+        match self.lane.target.partition {
+            Some(number) => Ok(number..number + 1),
+            None => Ok(0..self.partition_count()?),
+        }
+    }
+
+    /// Returns the result of `future`, whose errors then name this topic.
+    pub(super) fn pending<T: Send + 'static>(
         &self,
-        submit: impl FnOnce(PartitionId) -> Pending<T>,
+        future: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Pending<T> {
-        self.id().map_or_else(Pending::failed, submit)
+        Pending::new(Arc::clone(&self.lane.subject), future)
+    }
+
+    pub(super) fn failed<T: Send + 'static>(&self, error: Error) -> Pending<T> {
+        self.pending(async { Err(error) })
     }
 
     /// Submits a request to the selected partition, and converts its response with `finish`.
@@ -292,10 +363,8 @@ impl Topic {
         E: MayBeBusy + Into<Error> + Send + 'static,
         T: Send + 'static,
     {
-        self.with_id(|id| {
-            let response = self.binding.submit(id, move |client| call(client, id));
-            Pending::new(async move { response.await.map(finish) })
-        })
+        let response = self.id().map(|id| self.binding.submit(id, move |client| call(client, id)));
+        self.pending(async move { response?.await.map(finish) })
     }
 
     fn bounds<T: Send + 'static>(&self, finish: fn(LogBounds) -> T) -> Pending<T> {
@@ -310,7 +379,7 @@ impl Topic {
         let altered = self.binding.change(move |catalog, stream, topic| {
             catalog.alter_topic(stream, topic, update.clone())
         });
-        Pending::new(async move { altered.await.map(drop) })
+        self.pending(async move { altered.await.map(drop) })
     }
 
     fn read_from(&self, start: Poll, end_offset: u64) -> Reader {
