@@ -583,7 +583,7 @@ impl<'a> JournalUsageMeter<'a> {
 }
 
 fn journal_stats(client: &Client) -> Result<Vec<JournalStats>, Failed> {
-    Ok(client.totals_blocking()?.shards.iter().filter_map(|shard| shard.journal).collect())
+    Ok(client.totals().wait()?.shards.iter().filter_map(|shard| shard.journal).collect())
 }
 
 /// The entry point of the measured child process.
@@ -613,7 +613,7 @@ fn child_main(args: &Args, dir: &Path) -> Result<(), Failed> {
         ChildProcessStep::Clean | ChildProcessStep::Recover | ChildProcessStep::Reopen => {}
     }
     let (last, offset) = (partition(0, partitions - 1), u64::from(args.batches) - 1);
-    let records = many.client.poll_blocking(last, Poll::offset(offset).max_bytes(batch.len()))?;
+    let records = many.client.poll(last, Poll::offset(offset).max_bytes(batch.len())).wait()?;
     child::say("served", ms(start.elapsed()));
     if records.next_offset() <= offset {
         return Err(format!("{last} lacks the acknowledged message at offset {offset}").into());

@@ -77,7 +77,7 @@ impl EngineOpener for CorelogOpener {
         }
         let client = engine.client();
         if requirements.journal.is_some() {
-            let shards = client.totals_blocking()?.shards;
+            let shards = client.totals().wait()?.shards;
             if !shards.iter().all(|shard| shard.journal.is_some_and(|journal| journal.is_active)) {
                 return Err(
                     "the journal did not start; free disk space or lower --journal-bytes".into()
@@ -252,14 +252,14 @@ impl Engine for CorelogEngine {
     }
 
     fn sync_count(&self) -> Option<u64> {
-        let stats = self.client.stats_blocking().ok()?;
+        let stats = self.client.stats().wait().ok()?;
         let partitions = stats.shards.iter().flat_map(|shard| &shard.partitions);
         let journals = stats.shards.iter().filter_map(|shard| Some(shard.journal?.syncs));
         Some(partitions.map(|(_, stats)| stats.syncs).chain(journals).sum())
     }
 
     fn journal_usage(&self) -> Option<JournalUse> {
-        let shards = self.client.totals_blocking().ok()?.shards;
+        let shards = self.client.totals().wait().ok()?.shards;
         JournalUse::of(&shards.iter().filter_map(|shard| shard.journal).collect::<Vec<_>>())
     }
 

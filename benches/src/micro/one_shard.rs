@@ -140,7 +140,7 @@ impl OneShard {
 
     /// Returns the counters of one partition, which must be open.
     pub fn stats(&self, partition: PartitionId) -> Result<PartitionStats, Failed> {
-        let stats = self.client.stats_blocking()?;
+        let stats = self.client.stats().wait()?;
         let mut all = stats.shards.iter().flat_map(|shard| &shard.partitions);
         let found = all.find(|(id, _)| *id == partition).map(|(_, stats)| *stats);
         found.ok_or_else(|| format!("{partition} is not open").into())
@@ -148,7 +148,7 @@ impl OneShard {
 
     /// Returns how often data was copied because the limits on buffer leases were reached.
     pub fn copied(&self) -> Result<u64, Failed> {
-        let stats = self.client.stats_blocking()?;
+        let stats = self.client.stats().wait()?;
         Ok(stats.memory.iter().map(|memory| memory.copied).sum())
     }
 

@@ -35,7 +35,7 @@ fn payloads_are_copied_in_memory_once_when_appended_and_never_when_polled() {
     // While the disk is congested, the log moves unwritten bytes into larger buffers. These copies
     // depend on the machine, so they are subtracted here. The storage crate's tests bound them on a
     // simulated disk.
-    let carried = || client.stats_blocking().unwrap().shards[0].counts.bytes_carried;
+    let carried = || client.stats().wait().unwrap().shards[0].counts.bytes_carried;
     let mut rows = Vec::new();
     for (ack, what) in [
         (Ack::Appended, "append, acknowledged when appended"),
@@ -47,7 +47,7 @@ fn payloads_are_copied_in_memory_once_when_appended_and_never_when_polled() {
             let bytes = append_repeatedly(&client, &sent, ack);
             // An append that is acknowledged before it is written may be copied later, so flush
             // while still counting.
-            client.flush_blocking(PARTITION, Ack::Written).unwrap();
+            client.flush(PARTITION, Ack::Written).wait().unwrap();
             bytes
         });
         rows.push((what, 1.0, bytes, copied - (carried() - carried_before)));
@@ -103,7 +103,7 @@ fn batch_with_recognizable_payloads(messages: usize, payload: usize) -> Bytes {
 /// Appends the batch `BATCHES` times. Returns the total bytes appended.
 fn append_repeatedly(client: &Client, batch: &Bytes, ack: Ack) -> u64 {
     for _ in 0..BATCHES {
-        client.append_blocking(PARTITION, batch.clone(), ack).unwrap();
+        client.append(PARTITION, batch.clone(), ack).wait().unwrap();
     }
     (BATCHES * batch.len()) as u64
 }
@@ -112,7 +112,7 @@ fn append_repeatedly(client: &Client, batch: &Bytes, ack: Ack) -> u64 {
 fn poll_newest(client: &Client) -> u64 {
     let one = |_| {
         let poll = Poll::last(10).max_bytes(64 << 10);
-        let records = client.poll_blocking(PARTITION, poll).unwrap();
+        let records = client.poll(PARTITION, poll).wait().unwrap();
         records.slices().iter().map(|slice| slice.len() as u64).sum::<u64>()
     };
     (0..1000).map(one).sum()
@@ -123,7 +123,7 @@ fn poll_all(client: &Client) -> u64 {
     let (mut offset, mut bytes) = (0, 0);
     loop {
         let poll = Poll::offset(offset).max_bytes(2 << 20);
-        let records = client.poll_blocking(PARTITION, poll).unwrap();
+        let records = client.poll(PARTITION, poll).wait().unwrap();
         bytes += records.slices().iter().map(|slice| slice.len() as u64).sum::<u64>();
         if records.next_offset() == offset {
             return bytes;

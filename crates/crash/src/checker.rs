@@ -197,7 +197,7 @@ fn check_startup_reports(history: &History, engine: &Engine) -> Result<CheckStat
 fn served_partitions(history: &History, client: &Client) -> Result<Vec<PartitionId>, Violation> {
     let mut served = Vec::new();
     for id in history.partitions() {
-        match client.watermarks_blocking(id) {
+        match client.watermarks(id).wait() {
             Ok(_) => served.push(id),
             Err(PollError::UnknownPartition(_)) if history.known_end_offset(id) == 0 => {}
             Err(error) => {
@@ -231,14 +231,14 @@ fn check_partition(
         found: error.to_string(),
         ..template.clone()
     };
-    let marks = client.watermarks_blocking(id).map_err(|error| read_violation(None, &error))?;
+    let marks = client.watermarks(id).wait().map_err(|error| read_violation(None, &error))?;
     if marks.durable() != marks.appended() {
         return Err(read_violation(None, &format!("not fully durable: {marks:?}")));
     }
     let mut verifier = history.start_log_verification(id, marks.start())?;
     loop {
         let next = verifier.next_offset();
-        let polled = client.poll_blocking(id, Poll::offset(next).max_bytes(MAX_POLL_BYTES));
+        let polled = client.poll(id, Poll::offset(next).max_bytes(MAX_POLL_BYTES)).wait();
         let records = polled.map_err(|error| read_violation(Some(next), &error))?;
         if records.is_empty() {
             return verifier.finish(marks.appended());
@@ -281,7 +281,7 @@ fn check_appends(
             let found = format!("the response {appended:?}");
             return Err(violation("the next offset for the first new batch", &found));
         }
-        let records = client.poll_blocking(partition, Poll::offset(end));
+        let records = client.poll(partition, Poll::offset(end)).wait();
         let records = records.map_err(|error| violation(expected_success, &error))?;
         let first = records.batches().next().and_then(Result::ok);
         let first =

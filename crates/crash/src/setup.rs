@@ -101,7 +101,7 @@ impl JournalStats {
     /// Returns the journal counters of a running engine, or `None` if the query fails.
     pub fn current(client: &Client) -> Option<JournalStats> {
         let mut used = JournalStats::default();
-        for journal in client.totals_blocking().ok()?.shards.iter().filter_map(|one| one.journal) {
+        for journal in client.totals().wait().ok()?.shards.iter().filter_map(|one| one.journal) {
             used.journaled_batches += journal.batches;
             used.wraparounds +=
                 journal.bytes_written.checked_div(journal.capacity_bytes).unwrap_or(0);

@@ -29,10 +29,10 @@ pub(crate) fn run_example(source_dir: &Path, mirror_dir: &Path) -> Result<u64> {
     for order in 0..100 {
         let mut batch = BatchBuilder::new();
         batch.push(Message::new(format!("order {order:20000}").as_bytes()))?;
-        source.client().append_blocking(from, batch.finish()?, Ack::Appended)?;
+        source.client().append(from, batch.finish()?, Ack::Appended).wait()?;
     }
     // Sync the source first, so that a crash cannot lose batches that the mirror already has.
-    source.client().flush_blocking(from, Ack::Durable)?;
+    source.client().flush(from, Ack::Durable).wait()?;
     let end = catch_up(&source.client().log(from), &mirror.client().log(to))?;
     source.close_blocking()?;
     mirror.close_blocking()?;

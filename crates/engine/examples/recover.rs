@@ -49,7 +49,7 @@ fn write_and_abort(dir: &Path) -> Result<(), BoxedError> {
         batch.push(Message::new(&[number as u8; 10_000]))?;
         drop(client.append(PartitionId::new(0, 0, 0), batch.finish()?, Ack::Appended));
     }
-    client.flush_blocking(PartitionId::new(0, 0, 0), Ack::Written)?;
+    client.flush(PartitionId::new(0, 0, 0), Ack::Written).wait()?;
     std::process::abort()
 }
 
@@ -102,7 +102,7 @@ fn read_partition(
 ) -> Result<(), BoxedError> {
     let mut poll = Poll::first();
     loop {
-        match client.poll_blocking(partition, poll) {
+        match client.poll(partition, poll).wait() {
             Ok(records) if records.is_empty() => return Ok(()),
             Ok(records) => {
                 summary.messages += u64::from(records.messages());

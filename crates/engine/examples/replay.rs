@@ -55,7 +55,7 @@ fn replay_and_list_differences(segment: &[u8]) -> Result<Vec<String>, Box<dyn Er
 
     let start = Instant::now();
     append(&client, &source.batches)?;
-    client.flush_blocking(PARTITION, Ack::Durable)?;
+    client.flush(PARTITION, Ack::Durable).wait()?;
     let append_time = start.elapsed();
     let start = Instant::now();
     let stored = poll_all_batches(&client)?;
@@ -118,7 +118,7 @@ fn append(client: &Client, batches: &[Bytes]) -> Result<(), AppendError> {
     let mut producer = client.producer(PARTITION);
     let mut in_flight: VecDeque<Call<Appended, AppendError>> = VecDeque::new();
     for batch in batches {
-        in_flight.push_back(producer.send_blocking(batch.clone(), Ack::Appended)?);
+        in_flight.push_back(producer.send(batch.clone(), Ack::Appended).wait()?);
     }
     in_flight.into_iter().try_for_each(|call| call.wait().map(drop))
 }
@@ -127,7 +127,7 @@ fn append(client: &Client, batches: &[Bytes]) -> Result<(), AppendError> {
 fn poll_all_batches(client: &Client) -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
     let (mut stored, mut next) = (Vec::new(), 0);
     loop {
-        let records = client.poll_blocking(PARTITION, Poll::offset(next).max_bytes(POLL_BYTES))?;
+        let records = client.poll(PARTITION, Poll::offset(next).max_bytes(POLL_BYTES)).wait()?;
         if records.is_empty() {
             return Ok(stored);
         }

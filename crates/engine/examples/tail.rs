@@ -39,7 +39,7 @@ pub(crate) fn run_example(dir: &Path) -> Result<Vec<String>, BoxedError> {
     let writer = client.clone();
     let writing = thread::spawn(move || produce_messages(&writer));
     let mut lines = Vec::new();
-    for record in client.tail_blocking(PARTITION, Poll::next(READER)).take(MESSAGES as usize) {
+    for record in client.tail(PARTITION, Poll::next(READER)).into_iter().take(MESSAGES as usize) {
         let record = record?;
         lines.push(String::from_utf8_lossy(record.payload()).into_owned());
         // The next run resumes after this message.
@@ -55,7 +55,7 @@ fn produce_messages(client: &Client) -> Result<(), BoxedError> {
     let mut batch = BatchBuilder::new();
     for number in 0..MESSAGES {
         batch.push(Message::new(format!("order {number}").as_bytes()))?;
-        client.append_blocking(PARTITION, batch.finish()?, Ack::Written)?;
+        client.append(PARTITION, batch.finish()?, Ack::Written).wait()?;
         thread::sleep(Duration::from_millis(2));
     }
     Ok(())

@@ -47,12 +47,12 @@
 //!
 //! | caller | API |
 //! | --- | --- |
-//! | a thread that may block | the `_blocking` methods of [`Client`] |
+//! | a thread that may block | `.wait()` on the results of [`Client`] |
 //! | a task on any async runtime | the methods of [`Client`] that return futures |
 //! | code on a shard, such as a broker's connections | [`ShardContext`], from [`Engine::run_on_shard`] |
 //! | a producer that waits for capacity and keeps its order | [`calls::Producer`], from [`Client::producer`] |
 //! | a writer that must store each batch once | [`Client::append_if`] |
-//! | a consumer that follows a partition | a `Stream` from [`Client::tail`], or an iterator from [`Client::tail_blocking`] |
+//! | a consumer that follows a partition | [`Client::tail`], as a `Stream` or an iterator |
 //! | a replication layer | [`replication::Log`], from [`Client::log`] |
 //! | an operator's backup job | [`Client::backup`] |
 //! | a log that outgrows its disk | [`EngineBuilder::tier`] and [`tier::restore`] |

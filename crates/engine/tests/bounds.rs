@@ -136,7 +136,7 @@ fn flood_with_appends_and_count_refusals(
 /// released their slots yet.
 fn poll_with_retry(client: &Client, id: PartitionId) -> corelog::Records {
     let is_accepted = |polled: &_| !matches!(polled, Err(PollError::Busy));
-    let poll = || client.poll_blocking(id, Poll::first());
+    let poll = || client.poll(id, Poll::first()).wait();
     until("room for a poll", poll, is_accepted).expect("it is there")
 }
 
@@ -215,7 +215,7 @@ fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     // Allow each partition one block of its tail buffer plus its metadata. The allowance is
     // doubled, because on a busy machine more appends and replies are in flight at once.
     assert!(grown < u64::from(PARTITIONS) * (20 << 10), "{} KiB more", grown >> 10);
-    let stats = client.stats_blocking().expect("it is open");
+    let stats = client.stats().wait().expect("it is open");
     let active: Vec<_> = stats.shards.iter().map(|shard| shard.active_handles).collect();
     assert!(active.iter().all(|handles| *handles <= ACTIVE_SEGMENT_FILES_MAX), "{active:?}");
     let open: Vec<_> = stats.shards.iter().map(|shard| shard.open_handles).collect();

@@ -145,7 +145,7 @@ fn append_and_count_bytes(client: &Client, messages: u32) -> u64 {
     (0..messages).for_each(|_| batch.push(Message::new(b"hello")).unwrap());
     let batch = batch.finish().unwrap();
     let len = batch.len() as u64;
-    client.append_blocking(PARTITION, batch, Ack::Durable).unwrap();
+    client.append(PARTITION, batch, Ack::Durable).wait().unwrap();
     len
 }
 
@@ -167,7 +167,7 @@ fn the_operations_guide_lists_exactly_the_published_metrics() {
     append_and_count_bytes(&client, 1);
     let (recorder, mut publisher) =
         (InMemoryMetricsRecorder::default(), Publisher::new().partitions());
-    let stats = client.stats_blocking().unwrap();
+    let stats = client.stats().wait().unwrap();
     metrics::with_local_recorder(&recorder, || publisher.publish(&stats));
     let row = |((name, labels), value): (&SeriesNameAndLabels, &Arc<SeriesValue>)| {
         let labels: Vec<_> = labels.iter().map(|(key, _)| key.as_str()).collect();
@@ -191,7 +191,7 @@ fn publishing_records_only_the_changes_since_the_previous_publication() {
     let (engine, client) = open_engine_without_journal("new");
     let (recorder, mut publisher) = (InMemoryMetricsRecorder::default(), Publisher::new());
     let mut publish = || {
-        let totals = client.totals_blocking().unwrap();
+        let totals = client.totals().wait().unwrap();
         metrics::with_local_recorder(&recorder, || publisher.publish(&totals));
     };
     publish();
@@ -202,7 +202,7 @@ fn publishing_records_only_the_changes_since_the_previous_publication() {
     publish();
     assert_eq!(recorder.counter("corelog_append_messages_total", &[SHARD_LABEL]), 3);
     bytes += append_and_count_bytes(&client, 2);
-    drop(client.poll_blocking(PARTITION, Poll::first()).unwrap());
+    drop(client.poll(PARTITION, Poll::first()).wait().unwrap());
     publish();
     assert_eq!(recorder.counter("corelog_append_batches_total", &[SHARD_LABEL]), 2);
     assert_eq!(recorder.counter("corelog_append_messages_total", &[SHARD_LABEL]), 5);
@@ -228,7 +228,7 @@ fn journal_metrics_show_its_usage_and_drain_lag() {
     let (engine, client) = open_engine("journal", true);
     let (recorder, mut publisher) = (InMemoryMetricsRecorder::default(), Publisher::new());
     let mut publish = || {
-        let totals = client.totals_blocking().unwrap();
+        let totals = client.totals().wait().unwrap();
         metrics::with_local_recorder(&recorder, || publisher.publish(&totals));
     };
     publish();
@@ -257,7 +257,7 @@ fn journal_metrics_show_its_usage_and_drain_lag() {
 #[test]
 fn without_a_journal_no_journal_metrics_are_published() {
     let (engine, client) = open_engine_without_journal("plain");
-    let mut totals = client.totals_blocking().unwrap();
+    let mut totals = client.totals().wait().unwrap();
     engine.close_blocking().unwrap();
     let (recorder, mut publisher) = (InMemoryMetricsRecorder::default(), Publisher::new());
     let added = || {
@@ -281,7 +281,7 @@ fn counters_never_decrease_across_a_purge_or_a_new_engine() {
         let (engine, client) = open_engine_without_journal("lives");
         let mut publisher = Publisher::new().label("engine", "a").partitions();
         let mut publish = || {
-            let stats = client.stats_blocking().unwrap();
+            let stats = client.stats().wait().unwrap();
             metrics::with_local_recorder(&recorder, || publisher.publish(&stats));
         };
         let labels = [("engine", "a"), SHARD_LABEL];

@@ -98,11 +98,6 @@ pub enum AppendError {
     /// A mailbox, or a limit of requests or bytes in flight, is full. Nothing was stored.
     #[error("{}", Unavailable::Busy)]
     Busy,
-    /// An earlier append of this producer was refused with `Busy` and has not been retried yet.
-    /// Nothing was stored.
-    #[error("an earlier append of this producer was rejected as busy; retry or skip it first")]
-    #[doc(hidden)]
-    OutOfTurn,
     /// The shard has no such partition. Nothing was stored.
     #[error("{}", Unavailable::UnknownPartition(*.0))]
     UnknownPartition(PartitionId),
@@ -113,8 +108,8 @@ pub enum AppendError {
     /// The shard is closing or has stopped. A batch in flight may be stored.
     #[error("{}", Unavailable::Closed)]
     Closed,
-    /// A blocking call was made on a shard's thread. After `append_blocking` or `send_blocking`,
-    /// nothing was stored. After `Call::wait`, the append continues.
+    /// A blocking call was made on a shard's thread. An append continues, but a `send` stores
+    /// nothing.
     #[error("{}", Unavailable::OnShard)]
     OnShard,
     /// The partition returned an error.

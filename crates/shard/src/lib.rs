@@ -66,6 +66,7 @@ pub use api::client::{AppendCall, Client, FlushCall, PollCall, WatermarksCall};
 pub use api::context::ShardContext;
 pub use api::prepared::{Attempt, PreparedAppend};
 pub use api::producer::Producer;
+pub use api::waitable::Waitable;
 pub use error::{
     AppendError, ControlError, FailureReason, OffsetError, PartitionFailure, PollError, Unavailable,
 };

@@ -1,4 +1,4 @@
-//! A uniform handle to a partition, whether it is reached directly, through a client or producer,
+//! A uniform handle to a partition, whether it is reached directly, through a client,
 //! or from its shard. The results of all these APIs are converted to common types.
 
 use std::cell::RefCell;
@@ -12,8 +12,7 @@ use bytes::Bytes;
 use corelog_io::sim::SimPlatform;
 use corelog_io::{IoError, IoOp};
 use corelog_shard::{
-    Client, ControlError, CopyOut, FailureReason, PartitionId, Producer, Records, ShardContext,
-    Unavailable,
+    Client, ControlError, CopyOut, FailureReason, PartitionId, Records, ShardContext, Unavailable,
 };
 use corelog_storage::{
     Ack, AdmittedBatch, AppendError, AppendResponder, Appended, CloseError, OpenError, Partition,
@@ -55,7 +54,6 @@ pub(crate) enum AppendOutcome<T> {
     OffsetsUnreadable(IoCause),
     Closed,
     Busy,
-    OutOfTurn,
     /// The partition is poisoned. The batch may or may not be stored.
     Poisoned(IoCause),
     ShardClosed,
@@ -173,10 +171,10 @@ impl PartitionHandle {
         }
     }
 
-    /// Returns a `Producer` if the partition is reached through a client.
-    pub(crate) fn producer(&self) -> Option<Producer> {
+    /// Returns a pinned client and the partition's id, if it is reached through a client.
+    pub(crate) fn pinned_client(&self) -> Option<(Client, PartitionId)> {
         match self {
-            PartitionHandle::Client(client, id) => Some(client.producer(*id)),
+            PartitionHandle::Client(client, id) => Some((client.pinned(), *id)),
             _ => None,
         }
     }
@@ -268,7 +266,6 @@ pub(crate) fn classify_shard_append<T>(
         Ok(value) => AppendOutcome::Ok(value),
         Err(E::Storage(error)) => classify_append(Err(error)),
         Err(E::Busy) => AppendOutcome::Busy,
-        Err(E::OutOfTurn) => AppendOutcome::OutOfTurn,
         Err(E::UnknownPartition(_)) => AppendOutcome::Closed,
         Err(E::Closed) => AppendOutcome::ShardClosed,
         Err(E::PartitionFailed(failure))

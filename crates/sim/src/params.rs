@@ -21,8 +21,7 @@ pub(crate) enum AccessPath {
     Direct,
     /// A `Client` of the shards, through the mailbox.
     Client,
-    /// A `Producer`, which keeps its appends in order even if one is refused with `Busy` and
-    /// retried.
+    /// A pinned `Client`, whose producers retry an append that is refused with `Busy`.
     Producer,
     /// A `ShardContext`: code on the owning shard.
     Context,

@@ -66,7 +66,7 @@ const ALLOWED_USERS_OF_HEAVY_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("nix", &["corelog-bench", "corelog-peers"]),
     ("object_store", &["corelog-tier"]),
     ("openraft", &["corelog-cluster"]),
-    ("pin-project-lite", &["corelog-runtime", "corelog-io"]),
+    ("pin-project-lite", &["corelog-runtime", "corelog-io", "corelog-shard"]),
     ("redb", &["corelog", "corelog-broker", "corelog-dump"]),
     ("regex", &["corelog-dump"]),
     ("rustc-hash", &["corelog-shard"]),

@@ -74,7 +74,7 @@ fn time_in_seconds(work: impl FnOnce()) -> f64 {
 }
 
 fn stats(client: &Client) -> TierStats {
-    client.totals_blocking().unwrap().shards[0].tier.unwrap()
+    client.totals().wait().unwrap().shards[0].tier.unwrap()
 }
 
 fn wait_until(mut condition: impl FnMut() -> bool) {
@@ -127,7 +127,7 @@ impl Bench {
 
     fn append(&self, client: &Client, batches: std::ops::Range<u64>) {
         for number in batches {
-            client.append_blocking(PARTITION, self.batch(number), Ack::Appended).unwrap();
+            client.append(PARTITION, self.batch(number), Ack::Appended).wait().unwrap();
         }
     }
 
@@ -137,7 +137,7 @@ impl Bench {
             (batches.start * MESSAGES_PER_BATCH, batches.end * MESSAGES_PER_BATCH);
         while next < end {
             let poll = Poll::offset(next).max_messages((end - next) as u32).max_bytes(1 << 20);
-            let records = match client.poll_blocking(PARTITION, poll) {
+            let records = match client.poll(PARTITION, poll).wait() {
                 Err(corelog::error::PollError::Busy) => {
                     std::thread::sleep(Duration::from_millis(50));
                     continue;
@@ -153,7 +153,7 @@ impl Bench {
 
     fn delete_uploaded_data(&self, client: &Client) {
         client.catalog().delete_stream("bench").wait().unwrap();
-        let status = || client.totals_blocking().unwrap().tier.unwrap();
+        let status = || client.totals().wait().unwrap().tier.unwrap();
         wait_until(|| status().is_current && status().ended_partitions == 0);
     }
 
@@ -213,7 +213,7 @@ impl Bench {
             dir.path(),
             Some(self.tier(&self.s3_endpoint, fastrand::u64(..)).local_bytes(0)),
         );
-        wait_until(|| client.totals_blocking().unwrap().tier.unwrap().is_current);
+        wait_until(|| client.totals().wait().unwrap().tier.unwrap().is_current);
         let upload = TOTAL_MEGABYTES
             / time_in_seconds(|| wait_until(|| stats(&client).evicted_segments == SEGMENTS));
         let read =

@@ -72,7 +72,7 @@ pub(super) fn open(
     // With `journal(true)`, a partition's directory is created on first use. Do that now, so that it
     // is not timed. Otherwise a flush would only make the next appends bypass the journal.
     for partition in (0..partitions).filter(|_| workload.journal_bytes.is_some()) {
-        client.flush_blocking(partition_id(partition), Ack::Written)?;
+        client.flush(partition_id(partition), Ack::Written).wait()?;
     }
     let ack = match class {
         WorkloadClass::AppendedSmall => Ack::Appended,
@@ -136,13 +136,13 @@ impl Log for CorelogAdapter {
 
     fn sync_if_supported(&self) -> Result<bool, BoxError> {
         for partition in 0..self.partition_count {
-            self.client.flush_blocking(partition_id(partition), Ack::Durable)?;
+            self.client.flush(partition_id(partition), Ack::Durable).wait()?;
         }
         Ok(true)
     }
 
     fn journal_wraparounds(&self) -> Result<Option<f64>, BoxError> {
-        match self.client.totals_blocking()?.shards[0].journal {
+        match self.client.totals().wait()?.shards[0].journal {
             None => Ok(None),
             Some(journal) if journal.batches == 0 => {
                 Err("no batch went through the journal".into())
@@ -170,7 +170,7 @@ pub(super) fn read(dir: &Path, workload: Workload, sink: RecordSink<'_>) -> Resu
 fn read_partition(client: &Client, id: PartitionId, sink: RecordSink<'_>) -> Result<(), BoxError> {
     let mut offset = 0;
     loop {
-        let records = client.poll_blocking(id, Poll::offset(offset).max_bytes(1 << 20))?;
+        let records = client.poll(id, Poll::offset(offset).max_bytes(1 << 20)).wait()?;
         for batch in records.batches() {
             for frame in batch?.open()?.frames() {
                 sink(frame.payload())?;

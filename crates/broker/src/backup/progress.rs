@@ -58,7 +58,7 @@ impl Measurement {
     /// Counts all that the engine has ever read from its disk to verify it. There is no total,
     /// because a scrub may be reading too.
     pub(crate) fn of_full_loss_search(client: &Client) -> Measurement {
-        let shards = client.totals_blocking().map(|totals| totals.shards).unwrap_or_default();
+        let shards = client.totals().wait().map(|totals| totals.shards).unwrap_or_default();
         let queues = shards.iter().flat_map(|shard| &shard.io_queues);
         let bytes = queues.filter(|(class, _)| *class == IoClass::Scrub).map(|(_, it)| it.bytes);
         Measurement { bytes: bytes.sum(), ..Measurement::default() }

@@ -38,7 +38,7 @@ impl Supervisor {
         thread::Builder::new().name("broker-health".to_owned()).spawn(move || {
             let mut state = SupervisorState::default();
             while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                if let Ok(stats) = client.stats_blocking() {
+                if let Ok(stats) = client.stats().wait() {
                     state.log_lost_journals(&shared, &stats);
                     state.log_consumers_blocking_retention(&client, &shared, &stats);
                     shared.health.clear_resolved_failures(&stats);

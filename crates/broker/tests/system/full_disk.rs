@@ -233,7 +233,7 @@ fn a_backup_includes_journaled_batches_that_cannot_be_drained_to_a_full_disk() {
         // Pace the appends, because a burst would bypass the journal.
         std::thread::sleep(Duration::from_millis(1));
         let batch = BatchBuilder::build([Message::new(payload(number).as_bytes())]).unwrap();
-        client.append_blocking(PartitionId::new(0, 0, 0), batch, Ack::Durable).is_ok()
+        client.append(PartitionId::new(0, 0, 0), batch, Ack::Durable).wait().is_ok()
     };
     assert!(append(0));
     client.backup(path("drained")).wait().unwrap();

@@ -228,7 +228,7 @@ impl<'a> SimulatedOperator<'a> {
                     .ok_or("it does not exist")?;
                 for partition in 0..info.partitions.len() as u32 {
                     let id = PartitionId::new(ADMIN_WORKLOAD_STREAM_ID, topic, partition);
-                    match self.client.watermarks_blocking(id) {
+                    match self.client.watermarks(id).wait() {
                         Ok(marks) if (marks.start(), marks.appended()) == (0, 0) => {}
                         Err(corelog::error::PollError::Closed) => {}
                         other => return Err(format!("{id} returns {other:?}")),
@@ -267,7 +267,7 @@ impl<'a> SimulatedOperator<'a> {
             let level = self.random.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
             Event::AppendSubmitted { partition, key, level }.print();
             let appended = loop {
-                match self.client.append_blocking(partition, batch.clone(), level) {
+                match self.client.append(partition, batch.clone(), level).wait() {
                     Ok(appended) => break appended,
                     Err(AppendError::Busy) => thread::sleep(BUSY_RETRY_DELAY),
                     Err(AppendError::Closed) => return Err(StopReason::EngineClosed),
@@ -282,7 +282,7 @@ impl<'a> SimulatedOperator<'a> {
     }
 
     fn store_offset(&mut self, partition: PartitionId) -> Result<(), StopReason> {
-        let marks = match self.client.watermarks_blocking(partition) {
+        let marks = match self.client.watermarks(partition).wait() {
             Ok(marks) => marks,
             Err(corelog::error::PollError::Closed) => return Err(StopReason::EngineClosed),
             Err(error) => return Err(StopReason::Violation(format!("{partition}: {error}"))),

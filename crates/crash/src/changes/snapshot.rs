@@ -46,7 +46,7 @@ pub fn read_snapshot(client: &Client, generator: BatchGenerator) -> Result<Strea
 /// # Errors
 /// The engine treats the partition as existing.
 pub(super) fn check_not_served(client: &Client, id: PartitionId) -> Result<(), String> {
-    match client.watermarks_blocking(id) {
+    match client.watermarks(id).wait() {
         Err(PollError::UnknownPartition(_) | PollError::Closed) => Ok(()),
         other => Err(format!("{id} does not exist, but returns {other:?}")),
     }
@@ -57,7 +57,7 @@ fn read_partition(
     generator: BatchGenerator,
     id: PartitionId,
 ) -> Result<PartitionSnapshot, String> {
-    let marks = client.watermarks_blocking(id).map_err(|error| format!("{id}: {error}"))?;
+    let marks = client.watermarks(id).wait().map_err(|error| format!("{id}: {error}"))?;
     if marks.durable() != marks.appended() {
         return Err(format!("{id}: not fully durable: {marks:?}"));
     }
@@ -67,7 +67,7 @@ fn read_partition(
     let mut next = start;
     loop {
         let poll_error = |error: &dyn std::fmt::Display| format!("{id}: a poll at {next}: {error}");
-        let records = client.poll_blocking(id, Poll::offset(next).max_bytes(MAX_POLL_BYTES));
+        let records = client.poll(id, Poll::offset(next).max_bytes(MAX_POLL_BYTES)).wait();
         let records = records.map_err(|error| poll_error(&error))?;
         if records.is_empty() {
             break;

@@ -264,7 +264,7 @@ impl<'a> Round<'a> {
         let stopped = running.traffic.stop();
         let partition_histories = stopped.map_err(|violation| violation.to_string())?;
         done?;
-        let stats = client.stats_blocking().map_err(|error| format!("stats: {error}"))?;
+        let stats = client.stats().wait().map_err(|error| format!("stats: {error}"))?;
         if let Some(panic) = stats.panic {
             return Err(format!("{} panics, the last: {panic}", stats.panics));
         }
@@ -343,7 +343,7 @@ impl<'a> Round<'a> {
             if let (Ok(engine), true) = (&opened, self.engine_setup.lazy) {
                 // With lazy opening, a partition is opened by its first request, so send one while
                 // the faults are active. `verify_recovery` checks the outcome.
-                known.iter().for_each(|(id, _)| drop(engine.client().watermarks_blocking(*id)));
+                known.iter().for_each(|(id, _)| drop(engine.client().watermarks(*id).wait()));
             }
             self.disk.clear_faults();
             match opened {
@@ -378,7 +378,7 @@ impl<'a> Round<'a> {
                 .map_err(|error| format!("{id}: a drain without faults: {error}"))
         };
         let reopen = |id| {
-            let again = client.reopen_partition_blocking(id);
+            let again = client.reopen_partition(id).wait();
             again.map_err(|error| format!("{id}: reopening without faults: {error}"))
         };
         for (id, opened) in &engine.opened().not_clean {
@@ -402,7 +402,7 @@ impl<'a> Round<'a> {
             .filter(|_| self.engine_setup.lazy && self.was_opened_during_faults)
         {
             let has_failed =
-                matches!(client.watermarks_blocking(*id), Err(PollError::PartitionFailed(_)));
+                matches!(client.watermarks(*id).wait(), Err(PollError::PartitionFailed(_)));
             if has_failed || !drained(*id)? {
                 reopen(*id)?;
             }

@@ -307,7 +307,7 @@ impl PartitionTrafficState {
     /// Tries to reopen the partition, and verifies its data. Returns `false` if it must be tried
     /// again.
     fn try_reopen_and_verify(&self) -> Result<bool, Violation> {
-        match self.client.reopen_partition_blocking(self.id) {
+        match self.client.reopen_partition(self.id).wait() {
             Ok(report) if report.damage.is_empty() => {
                 self.counters
                     .replayed_batches
@@ -340,7 +340,7 @@ impl PartitionTrafficState {
     fn consume(&self) -> Result<(), Violation> {
         let mut next = 0;
         while !self.is_stopping() {
-            match self.client.poll_blocking(self.id, Poll::offset(next).max_bytes(256 << 10)) {
+            match self.client.poll(self.id, Poll::offset(next).max_bytes(256 << 10)).wait() {
                 Ok(records) if records.is_empty() => {
                     next = 0;
                     thread::sleep(RETRY_DELAY);
@@ -392,7 +392,7 @@ pub(super) fn wait_and_check_drained(
 ) -> Result<bool, AppendError> {
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
-        match client.flush_blocking(id, Ack::Durable) {
+        match client.flush(id, Ack::Durable).wait() {
             Ok(()) => return Ok(true),
             Err(AppendError::Storage(storage::AppendError::Poisoned(_))) => return Ok(false),
             Err(error) if Instant::now() > deadline => return Err(error),
@@ -413,14 +413,14 @@ pub fn verify_partition(
     let template = Violation { partition: Some(id), ..history.violation("everything served", "") };
     let read_violation =
         |error: &dyn std::fmt::Display| Violation { found: error.to_string(), ..template.clone() };
-    let marks = client.watermarks_blocking(id).map_err(|error| read_violation(&error))?;
+    let marks = client.watermarks(id).wait().map_err(|error| read_violation(&error))?;
     if marks.durable() != marks.appended() {
         return Err(read_violation(&format!("not fully durable: {marks:?}")));
     }
     let mut verifier = history.start_log_verification(id, marks.start())?;
     loop {
         let next = verifier.next_offset();
-        let polled = client.poll_blocking(id, Poll::offset(next).max_bytes(1 << 20));
+        let polled = client.poll(id, Poll::offset(next).max_bytes(1 << 20)).wait();
         let records = polled.map_err(|error| read_violation(&error))?;
         if records.is_empty() {
             return verifier.finish(marks.appended()).map(drop);

@@ -117,14 +117,14 @@ impl ConditionalAppendCampaign {
 
     fn verify(&self, acked_end_offset: u64) -> Result<(), Box<dyn Error>> {
         let ((engine, id), mut offset) = (self.open()?, 0);
-        let end = engine.client().watermarks_blocking(id)?.appended();
+        let end = engine.client().watermarks(id).wait()?.appended();
         if end < acked_end_offset {
             return Err(
                 format!("the log ends at {end}, but {acked_end_offset} was acknowledged").into()
             );
         }
         while offset < end {
-            for record in engine.client().poll_blocking(id, Poll::offset(offset))? {
+            for record in engine.client().poll(id, Poll::offset(offset)).wait()? {
                 if record?.payload() != payload(offset) {
                     return Err(format!("offset {offset} holds another message").into());
                 }

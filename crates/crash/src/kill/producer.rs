@@ -75,11 +75,8 @@ pub(super) fn run_blocking(producer_id: u32, client: &Client, workload: &Workloa
         };
         let info = AppendInfo::from(&request);
         let response = loop {
-            match client.append_blocking(
-                request.partition,
-                request.batch.clone(),
-                request.ack_level,
-            ) {
+            match client.append(request.partition, request.batch.clone(), request.ack_level).wait()
+            {
                 Err(AppendError::Busy) => thread::sleep(BUSY_RETRY_DELAY),
                 response => break response,
             }
@@ -113,7 +110,7 @@ fn random_flush_and_check_can_continue(
     acked_end_offsets: &HashMap<PartitionId, u64>,
 ) -> bool {
     let level = random.pick(&[Ack::Written, Ack::Durable]);
-    match client.flush_blocking(partition, level) {
+    match client.flush(partition, level).wait() {
         Ok(()) => {
             Event::AckLevelReached { partition, end_offset: acked_end_offsets[&partition], level }
                 .print()
@@ -147,12 +144,13 @@ pub(super) fn run_pipelined(producer_id: u32, client: &Client, workload: &Worklo
         let info = AppendInfo::from(&request);
         let new = || client.producer(request.partition);
         let handle = handles.entry(request.partition).or_insert_with(new);
-        let mut call = handle.append(request.batch, request.ack_level);
-        while matches!(call.refusal(), Some(AppendError::Busy)) {
-            thread::sleep(BUSY_RETRY_DELAY);
-            call = handle.retry().expect("a batch that was refused as busy is kept");
+        match handle.send(request.batch, request.ack_level).wait() {
+            Ok(call) => in_flight.push_back((info, call)),
+            Err(error) => {
+                record_response_and_check_acked(workload, info, Err(error));
+                return record_remaining_responses(in_flight);
+            }
         }
-        in_flight.push_back((info, call));
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) fn run_reader(client: &Client, workload: &Workload) {
         let from = ends.get(&partition).copied().filter(|_| !random.once_in(16));
         let bytes = random.pick(&[1, 10_000, 100_000, 1 << 20]);
         let poll = from.map_or_else(Poll::first, Poll::offset).max_bytes(bytes);
-        match client.poll_blocking(partition, poll) {
+        match client.poll(partition, poll).wait() {
             Ok(records) if records.is_empty() => thread::sleep(POLL_RETRY_DELAY),
             Ok(records) => {
                 match verified_end_offset(workload, partition, from.unwrap_or(0), &records) {

@@ -122,7 +122,7 @@ impl WriterRun {
         let ids: Vec<_> =
             partitions_with_fsync_flag(self.partitions).into_iter().map(|(id, _)| id).collect();
         for &partition in &ids {
-            match engine.client().watermarks_blocking(partition) {
+            match engine.client().watermarks(partition).wait() {
                 Ok(marks) => Event::Recovered { partition, end_offset: marks.appended() }.print(),
                 Err(error) => return Event::Violation(format!("{partition}: {error}")).print(),
             }

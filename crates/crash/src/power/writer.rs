@@ -161,15 +161,15 @@ impl Producer<'_> {
         let describe = |error: &dyn std::error::Error| format!("{}: {error}", self.partition);
         let (partition, client) = (self.partition, self.client);
         if self.enforce_fsync && random.once_in(2) {
-            let marks = client.watermarks_blocking(partition).map_err(|error| describe(&error))?;
+            let marks = client.watermarks(partition).wait().map_err(|error| describe(&error))?;
             let Some(last) = marks.durable().checked_sub(1) else { return Ok(()) };
-            let records = client.poll_blocking(partition, Poll::offset(last));
+            let records = client.poll(partition, Poll::offset(last)).wait();
             let end = records.map_err(|error| describe(&error))?.next_offset();
             Event::PollServed { partition, end_offset: end }.print();
         } else {
             let level = random.pick(&[Ack::Written, Ack::Durable]);
-            client.flush_blocking(partition, level).map_err(|error| describe(&error))?;
-            let marks = client.watermarks_blocking(partition).map_err(|error| describe(&error))?;
+            client.flush(partition, level).wait().map_err(|error| describe(&error))?;
+            let marks = client.watermarks(partition).wait().map_err(|error| describe(&error))?;
             for (level, end) in [(Ack::Written, marks.written()), (Ack::Durable, marks.durable())] {
                 Event::AckLevelReached { partition, end_offset: end, level }.print();
             }

@@ -171,7 +171,7 @@ impl<'a> PartitionChecker<'a> {
     /// must name the command that resolves this, and must persist after reopening the partition.
     fn check_read_only(&self, client: &Client) -> Result<(), Violation> {
         let id = self.partition.id;
-        let is_refused = || match client.append_blocking(id, generate_batch(id, 0), Ack::Durable) {
+        let is_refused = || match client.append(id, generate_batch(id, 0), Ack::Durable).wait() {
             Err(AppendError::Storage(error @ storage::AppendError::Poisoned(_)))
                 if error.to_string().contains("corelog-broker losses") =>
             {
@@ -180,7 +180,7 @@ impl<'a> PartitionChecker<'a> {
             other => Err(format!("batches may be lost, but an append returned {other:?}")),
         };
         is_refused()?;
-        let _ = client.reopen_partition_blocking(id);
+        let _ = client.reopen_partition(id).wait();
         is_refused()
     }
 
@@ -233,7 +233,7 @@ impl<'a> PartitionChecker<'a> {
         if !self.allowed_damage.may_fail_to_open {
             return Err(format!("it was not opened: {error}"));
         }
-        match client.poll_blocking(self.partition.id, Poll::first()) {
+        match client.poll(self.partition.id, Poll::first()).wait() {
             Err(PollError::PartitionFailed(_)) => Ok(()),
             other => Err(format!("not opened, but a poll returned {other:?}")),
         }
@@ -330,7 +330,7 @@ impl<'a> PartitionChecker<'a> {
     ) -> Result<(), Violation> {
         let stored = &self.expected_batches_with_original_index[batch_index].1;
         let poll = Poll::timestamp(stored.base_timestamp).max_bytes(1);
-        match client.poll_blocking(self.partition.id, poll) {
+        match client.poll(self.partition.id, poll).wait() {
             Ok(records) if records.first_offset() == Some(stored.base_offset) => Ok(()),
             Err(PollError::Storage(storage::PollError::Corrupt { resume_offset, .. }))
                 if !read.corrupt_offset_ranges.is_empty() =>
@@ -356,7 +356,7 @@ impl<'a> PartitionChecker<'a> {
         let id = self.partition.id;
         let number = self.partition.batches.len() as u64 + self.batches_appended;
         let bytes = generate_batch(id, number);
-        let appended = client.append_blocking(id, bytes.clone(), Ack::Durable);
+        let appended = client.append(id, bytes.clone(), Ack::Durable).wait();
         let appended = appended.map_err(|error| format!("an append: {error}"))?;
         if appended.base_offset < self.first_unassigned_offset {
             let (given, end) = (appended.base_offset, self.first_unassigned_offset);
@@ -392,7 +392,7 @@ impl<'a> PartitionChecker<'a> {
         let mut reading = ReadResult { end_offset: offset, ..ReadResult::default() };
         loop {
             let at = reading.end_offset;
-            let to = match client.poll_blocking(id, Poll::offset(at).max_bytes(MAX_POLL_BYTES)) {
+            let to = match client.poll(id, Poll::offset(at).max_bytes(MAX_POLL_BYTES)).wait() {
                 Ok(records) if records.is_empty() => return Ok(reading),
                 Ok(records) => {
                     let mut next = at;

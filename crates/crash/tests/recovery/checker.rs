@@ -43,7 +43,8 @@ fn write_data_dir(name: &str) -> (PathBuf, History) {
             .record_event(&Event::AppendSubmitted { partition: PARTITION, key, level })
             .expect("it is new");
         let appended = client
-            .append_blocking(PARTITION, generator.batch(PARTITION, key), level)
+            .append(PARTITION, generator.batch(PARTITION, key), level)
+            .wait()
             .expect("it fits");
         history
             .record_event(&Event::AppendAcked { partition: PARTITION, key, level, appended })

@@ -47,7 +47,7 @@ fn write_batches(dir: &Path) -> usize {
     create_topic(&client, 0, 0, TopicConfig { partitions: 1, ..TopicConfig::default() })
         .expect("created");
     for number in 0..BATCH_COUNT {
-        client.append_blocking(PARTITION, batch(number), Ack::Durable).expect("appended");
+        client.append(PARTITION, batch(number), Ack::Durable).wait().expect("appended");
     }
     engine.close_blocking().expect("closed");
     batch(0).len()
@@ -58,7 +58,7 @@ fn write_batches(dir: &Path) -> usize {
 fn read_offsets_and_corrupt_ranges(client: &Client) -> (Vec<u64>, Vec<(u64, u64)>) {
     let (mut served, mut corrupt_ranges, mut at) = (Vec::new(), Vec::new(), 0);
     loop {
-        match client.poll_blocking(PARTITION, Poll::offset(at).max_bytes(1 << 20)) {
+        match client.poll(PARTITION, Poll::offset(at).max_bytes(1 << 20)).wait() {
             Ok(records) if records.is_empty() => return (served, corrupt_ranges),
             Ok(records) => {
                 for batch in records.batches() {
@@ -109,8 +109,7 @@ fn repair_removes_a_damaged_batch_and_the_partition_serves_the_rest() {
         let (served, corrupt_ranges) = read_offsets_and_corrupt_ranges(&client);
         let stored = base_offsets([0, 1, 2].into_iter().chain(4..BATCH_COUNT + run));
         assert_eq!((served, corrupt_ranges), (stored, vec![]));
-        let appended =
-            client.append_blocking(PARTITION, batch(40), Ack::Durable).expect("appended");
+        let appended = client.append(PARTITION, batch(40), Ack::Durable).wait().expect("appended");
         assert_eq!(appended.base_offset, (BATCH_COUNT + run) * MESSAGES_PER_BATCH);
         engine.close_blocking().expect("closed");
     }
@@ -131,7 +130,7 @@ fn offsets_of_lost_durable_batches_are_not_reused_after_repair() {
     let engine = open(&dir);
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
     let client = engine.client();
-    let appended = client.append_blocking(PARTITION, batch(40), Ack::Durable).expect("appended");
+    let appended = client.append(PARTITION, batch(40), Ack::Durable).wait().expect("appended");
     assert_eq!(appended.base_offset, BATCH_COUNT * MESSAGES_PER_BATCH);
     let (served, corrupt_ranges) = read_offsets_and_corrupt_ranges(&client);
     assert_eq!((served, corrupt_ranges), (base_offsets((0..7).chain([9])), vec![]));
@@ -148,6 +147,6 @@ fn repair_refuses_a_partition_that_an_engine_has_open() {
         assert!(refused.contains("held by another process"), "{refused}");
     }
     // The refused repairs have not disturbed the running engine.
-    engine.client().append_blocking(PARTITION, batch(1), Ack::Durable).expect("appended");
+    engine.client().append(PARTITION, batch(1), Ack::Durable).wait().expect("appended");
     engine.close_blocking().expect("closed");
 }

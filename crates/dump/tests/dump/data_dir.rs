@@ -21,7 +21,7 @@ fn populated_data_dir() -> ScratchDir {
     for _ in 0..3 {
         let mut batch = BatchBuilder::new();
         batch.push(Message::new(&[1; 696])).unwrap();
-        client.append_blocking(id, batch.finish().unwrap(), Ack::Written).unwrap();
+        client.append(id, batch.finish().unwrap(), Ack::Written).wait().unwrap();
     }
     client.store_offset(id, ConsumerKey::group(0), 1, Ack::Durable).wait().unwrap();
     scratch
@@ -163,9 +163,7 @@ fn a_lost_partition_directory_is_a_fault_while_the_engine_runs() {
     client.catalog().create_topic("s", "new", TopicConfig::default()).wait().unwrap();
     let mut batch = BatchBuilder::new();
     batch.push(Message::new(&[1; 100_000])).unwrap();
-    client
-        .append_blocking(PartitionId::new(0, 1, 0), batch.finish().unwrap(), Ack::Durable)
-        .unwrap();
+    client.append(PartitionId::new(0, 1, 0), batch.finish().unwrap(), Ack::Durable).wait().unwrap();
     verify(scratch.path(), 0);
     for dir in ["streams/0/topics/1/partitions/0", PARTITION_DIR] {
         fs::remove_dir_all(scratch.path().join(dir)).unwrap();

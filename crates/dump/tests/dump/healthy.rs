@@ -88,7 +88,7 @@ fn create_topic(engine: &Engine) {
 fn append(engine: &Engine, batches: usize, bytes: usize, ack: Ack) {
     for _ in 0..batches {
         let batch = BatchBuilder::build([Message::new(&vec![b'x'; bytes]).id(u128::MAX)]).unwrap();
-        engine.client().append_blocking(FIRST_PARTITION, batch, ack).unwrap();
+        engine.client().append(FIRST_PARTITION, batch, ack).wait().unwrap();
     }
 }
 

@@ -43,9 +43,7 @@ fn append(client: &Client, ack: Ack) {
 fn append_to_partition(client: &Client, partition: u32, bytes: usize, ack: Ack) {
     let mut batch = BatchBuilder::new();
     batch.push(Message::new(&vec![1; bytes])).unwrap();
-    client
-        .append_blocking(PartitionId::new(0, 0, partition), batch.finish().unwrap(), ack)
-        .unwrap();
+    client.append(PartitionId::new(0, 0, partition), batch.finish().unwrap(), ack).wait().unwrap();
 }
 
 fn shown_offsets(scratch: &ScratchDir) -> Vec<u64> {

@@ -233,7 +233,7 @@ fn offsets_that_are_deleted_under_a_slow_reader_are_reported() {
         for id in ids.repeat(3) {
             let mut batch = BatchBuilder::new();
             batch.push(Message::new(&vec![b'x'; 1 << 20])).unwrap();
-            client.append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
+            client.append(id, batch.finish().unwrap(), Ack::Durable).wait().unwrap();
         }
         let RunOutput { exit_code: code, err, .. } =
             run_with_blocked_stdout(command, scratch.path(), || {

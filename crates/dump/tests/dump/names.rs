@@ -22,7 +22,7 @@ pub(crate) fn populated_engine(has_journal: bool) -> (ScratchDir, Engine) {
             for p in 0..2 {
                 let (mut batch, id) = (BatchBuilder::new(), PartitionId::new(s, t, p));
                 batch.push(Message::new(format!("{s}{t}{p}").as_bytes())).unwrap();
-                client.append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
+                client.append(id, batch.finish().unwrap(), Ack::Durable).wait().unwrap();
             }
         }
     }
@@ -161,7 +161,7 @@ fn a_deleted_topics_name_in_a_stale_catalog_does_not_select_a_new_topic_with_its
     client.catalog().create_topic("lab", "new", TopicConfig::default()).wait().unwrap();
     batch.push(Message::new(b"new")).unwrap();
     let id = PartitionId::new(1, 0, 0);
-    client.append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
+    client.append(id, batch.finish().unwrap(), Ack::Durable).wait().unwrap();
     engine.close_blocking().unwrap();
     scratch.write_file("catalog.redb", &outdated);
     let output = run_dump_on(&scratch, "show --topic runs --partition 0").expect_exit(0);

@@ -26,7 +26,7 @@ fn append_until_stopped(client: &Client, stop: &AtomicBool) -> u64 {
     while !stop.load(Ordering::Relaxed) {
         batch.push(Message::new(&[messages as u8 | 1; PAYLOAD_BYTES])).expect("fits");
         let bytes = batch.finish().expect("a batch");
-        client.append_blocking(partition, bytes, Ack::Written).expect("appended");
+        client.append(partition, bytes, Ack::Written).wait().expect("appended");
         messages += 1;
     }
     messages

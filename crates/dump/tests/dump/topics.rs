@@ -14,7 +14,7 @@ use crate::support::{ScratchDir, Segment, dump};
 fn append(engine: &Engine, partition: u32, payload: &str) {
     let (mut batch, id) = (BatchBuilder::new(), PartitionId::new(0, 0, partition));
     batch.push(Message::new(payload.as_bytes())).unwrap();
-    engine.client().append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
+    engine.client().append(id, batch.finish().unwrap(), Ack::Durable).wait().unwrap();
 }
 
 #[test]

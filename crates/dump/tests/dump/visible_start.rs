@@ -146,7 +146,7 @@ fn a_start_in_journaled_batches_applies_to_readers_and_lag() {
     for _ in 0..3 {
         let mut batch = BatchBuilder::new();
         (0..3).for_each(|_| batch.push(Message::new(b"m")).unwrap());
-        client.append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
+        client.append(id, batch.finish().unwrap(), Ack::Durable).wait().unwrap();
     }
     let group = corelog::consumers::ConsumerKey::group(0);
     client.store_offset(id, group, 1, Ack::Durable).wait().unwrap();

@@ -7,15 +7,13 @@ use bytes::Bytes;
 use corelog_format::Message;
 use corelog_io::sort;
 use corelog_shard::{
-    AppendCall, AppendError, Call, ControlError, FlushCall, OffsetError, PartitionId, PollCall,
-    PollError, Producer, Records, Scope, ShardThread, Unavailable, WatermarksCall,
+    AppendCall, Call, ControlError, FlushCall, OffsetError, PartitionId, PollCall, Producer, Scope,
+    Unavailable, Waitable, WatermarksCall,
 };
-use corelog_storage::{
-    Ack, Appended, ConsumerKey, LogSize, OpenReport, Position, Trimmed, Watermarks,
-};
+use corelog_storage::{Ack, ConsumerKey, LogSize, OpenReport, Position, Trimmed};
 
 use crate::api::catalog::Catalog;
-use crate::api::engine_control::{EngineControl, PendingShardStats, StatsDetail};
+use crate::api::engine_control::{EngineControl, StatsDetail};
 use crate::api::error::ReopenError;
 use crate::api::groups::Groups;
 use crate::api::member_futures::{MemberPoll, MemberStore};
@@ -32,15 +30,14 @@ use crate::lifecycle::tier::worker::TierStatus;
 ///
 /// A request is submitted when the method is called, not when its future is polled, so one thread's
 /// appends to a partition are stored in call order. The future works on any runtime. Dropping it
-/// discards the result but does not [cancel](crate#cancellation) the request. Only the `*_blocking`
-/// methods block.
+/// discards the result but does not [cancel](crate#cancellation) the request. A thread
+/// blocks for the result with `.wait()`.
 ///
 /// # Errors
 /// Any request to a shard can fail with [`Unavailable`]: `UnknownPartition`, `PartitionFailed` (see
 /// [`Client::reopen_partition`]), `Closed`, or `Busy` if a mailbox or an in-flight limit is full. A
 /// request that fails with `Busy` has no effect; a [`Producer`] waits for capacity instead. On a
-/// shard's thread, the `*_blocking` methods fail with `OnShard` and have no effect. [`Call::wait`]
-/// also fails there, but its request is already submitted.
+/// shard's thread, [`Call::wait`] fails with `OnShard`, but its request is already submitted.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) shard_client: corelog_shard::Client,
@@ -68,19 +65,6 @@ impl Client {
     /// If the future is dropped, the batch is either stored whole and in order, or not at all.
     pub fn append(&self, partition: PartitionId, batch: impl Into<Bytes>, ack: Ack) -> AppendCall {
         self.shard_client.append(partition, batch.into(), ack)
-    }
-
-    /// The blocking form of [`Client::append`].
-    ///
-    /// # Errors
-    /// The errors of `append`, or `OnShard` if called on a shard's thread.
-    pub fn append_blocking(
-        &self,
-        partition: PartitionId,
-        batch: impl Into<Bytes>,
-        ack: Ack,
-    ) -> Result<Appended, AppendError> {
-        self.shard_client.append_blocking(partition, batch.into(), ack)
     }
 
     /// Encodes `messages` as one batch on the calling thread, and appends it like [`Client::append`].
@@ -152,14 +136,6 @@ impl Client {
         self.shard_client.poll(partition, poll.into())
     }
 
-    /// The blocking form of [`Client::poll`].
-    ///
-    /// # Errors
-    /// The errors of `poll`, or `OnShard` if called on a shard's thread.
-    pub fn poll_blocking(&self, partition: PartitionId, poll: Poll) -> Result<Records, PollError> {
-        self.shard_client.poll_blocking(partition, poll.into())
-    }
-
     /// Returns a clone whose calls fail with `UnknownPartition` for every partition that is deleted
     /// from now on, even after its id is reused. If the client is pinned before an id is looked up
     /// in the [`Catalog`], that id can never reach another topic. A [`Producer`] is always pinned.
@@ -183,14 +159,6 @@ impl Client {
     /// The flush continues if the future is dropped.
     pub fn flush(&self, partition: PartitionId, ack: Ack) -> FlushCall {
         self.shard_client.flush(partition, ack)
-    }
-
-    /// The blocking form of [`Client::flush`].
-    ///
-    /// # Errors
-    /// The errors of `flush`, or `OnShard` if called on a shard's thread.
-    pub fn flush_blocking(&self, partition: PartitionId, ack: Ack) -> Result<(), AppendError> {
-        self.shard_client.flush_blocking(partition, ack)
     }
 
     /// Stores the `offset` of the last message that `who` has processed. The offset may be lower
@@ -330,14 +298,6 @@ impl Client {
         self.shard_client.watermarks(partition)
     }
 
-    /// The blocking form of [`Client::watermarks`].
-    ///
-    /// # Errors
-    /// The errors of `watermarks`, or `OnShard` if called on a shard's thread.
-    pub fn watermarks_blocking(&self, partition: PartitionId) -> Result<Watermarks, PollError> {
-        self.shard_client.watermarks_blocking(partition)
-    }
-
     /// Returns the number of requests that this client and its clones have in flight, and the bytes
     /// of the appends among them. `Limits::client_requests_in_flight` and `client_bytes_in_flight`
     /// bound them. Long polls do not count.
@@ -388,9 +348,9 @@ impl Client {
     pub fn reopen_partition(
         &self,
         partition: PartitionId,
-    ) -> impl Future<Output = Result<OpenReport, ReopenError>> + Send + use<> {
+    ) -> Waitable<impl Future<Output = Result<OpenReport, ReopenError>> + Send + use<>> {
         let (client, mut attempt) = (self.clone(), Box::pin(self.reopen_as(partition, false)));
-        async move {
+        Waitable::new(async move {
             let faults = &client.control.faults;
             loop {
                 let result = attempt.await;
@@ -408,7 +368,7 @@ impl Client {
                     (result, _) => result,
                 };
             }
-        }
+        })
     }
 
     pub(crate) fn reopen_as(
@@ -433,20 +393,6 @@ impl Client {
         }
     }
 
-    /// The blocking form of [`Client::reopen_partition`].
-    ///
-    /// # Errors
-    /// The errors of `reopen_partition`, or `OnShard` if called on a shard's thread.
-    pub fn reopen_partition_blocking(
-        &self,
-        partition: PartitionId,
-    ) -> Result<OpenReport, ReopenError> {
-        if ShardThread::is_current() {
-            return Err(Unavailable::OnShard.into());
-        }
-        futures_lite::future::block_on(self.reopen_partition(partition))
-    }
-
     /// Returns the segment, byte and message counts and the last offset of each partition in
     /// `scope`, sorted by id. Partitions that do not exist or are not served are omitted.
     ///
@@ -465,9 +411,10 @@ impl Client {
     pub fn figures(
         &self,
         scope: Scope,
-    ) -> impl Future<Output = Result<Vec<(PartitionId, LogSize)>, ControlError>> + Send + use<>
-    {
-        merge_partition_stats(self.control.request_partition_stats(scope))
+    ) -> Waitable<
+        impl Future<Output = Result<Vec<(PartitionId, LogSize)>, ControlError>> + Send + use<>,
+    > {
+        Waitable::new(merge_partition_stats(self.control.request_partition_stats(scope)))
     }
 
     /// Like [`Client::figures`] for all partitions, but meant for monitoring: it opens no partition, and
@@ -480,31 +427,12 @@ impl Client {
     /// [`Unavailable`] if a shard cannot respond.
     pub fn known_figures(
         &self,
-    ) -> impl Future<Output = Result<Vec<(PartitionId, LogSize)>, ControlError>> + Send + use<>
-    {
+    ) -> Waitable<
+        impl Future<Output = Result<Vec<(PartitionId, LogSize)>, ControlError>> + Send + use<>,
+    > {
         let shards = &self.control.shards;
-        merge_partition_stats(
-            (0..shards.count()).map(|shard| shards.known_figures(shard)).collect(),
-        )
-    }
-
-    /// The blocking form of [`Client::figures`].
-    ///
-    /// # Errors
-    /// The errors of `figures`, or `OnShard` if called on a shard's thread.
-    pub fn figures_blocking(
-        &self,
-        scope: Scope,
-    ) -> Result<Vec<(PartitionId, LogSize)>, ControlError> {
-        if ShardThread::is_current() {
-            return Err(Unavailable::OnShard.into());
-        }
-        let mut all = Vec::new();
-        for shard in self.control.request_partition_stats(scope) {
-            all.extend(shard.wait()?);
-        }
-        sort::by_key(&mut all, |(id, _)| *id);
-        Ok(all)
+        let calls = (0..shards.count()).map(|shard| shards.known_figures(shard));
+        Waitable::new(merge_partition_stats(calls.collect()))
     }
 
     /// Returns the counters of the engine, each shard and each partition. The shards keep serving
@@ -512,16 +440,10 @@ impl Client {
     ///
     /// # Errors
     /// [`Unavailable`] if a shard cannot respond.
-    pub fn stats(&self) -> impl Future<Output = Result<EngineStats, ControlError>> + Send + use<> {
+    pub fn stats(
+        &self,
+    ) -> Waitable<impl Future<Output = Result<EngineStats, ControlError>> + Send + use<>> {
         self.request_stats(StatsDetail::PerPartition)
-    }
-
-    /// The blocking form of [`Client::stats`].
-    ///
-    /// # Errors
-    /// The errors of `stats`, or `OnShard` if called on a shard's thread.
-    pub fn stats_blocking(&self) -> Result<EngineStats, ControlError> {
-        self.wait_for_stats(StatsDetail::PerPartition)
     }
 
     /// Like [`Client::stats`], but with only each shard's sums, so its cost does not depend on the
@@ -529,16 +451,10 @@ impl Client {
     ///
     /// # Errors
     /// [`Unavailable`] if a shard cannot respond.
-    pub fn totals(&self) -> impl Future<Output = Result<EngineStats, ControlError>> + Send + use<> {
+    pub fn totals(
+        &self,
+    ) -> Waitable<impl Future<Output = Result<EngineStats, ControlError>> + Send + use<>> {
         self.request_stats(StatsDetail::Totals)
-    }
-
-    /// The blocking form of [`Client::totals`].
-    ///
-    /// # Errors
-    /// The errors of `totals`, or `OnShard` if called on a shard's thread.
-    pub fn totals_blocking(&self) -> Result<EngineStats, ControlError> {
-        self.wait_for_stats(StatsDetail::Totals)
     }
 
     /// Returns the tiering status while the data directory [is new](TierStatus::is_new). Otherwise
@@ -554,25 +470,16 @@ impl Client {
     fn request_stats(
         &self,
         detail: StatsDetail,
-    ) -> impl Future<Output = Result<EngineStats, ControlError>> + Send + use<> {
+    ) -> Waitable<impl Future<Output = Result<EngineStats, ControlError>> + Send + use<>> {
         let control = Arc::clone(&self.control);
         let pending = control.request_stats(detail);
-        async move {
+        Waitable::new(async move {
             let mut responses = Vec::with_capacity(pending.len());
             for shard in pending {
                 responses.push(shard.receive().await?);
             }
             Ok(control.assemble_stats(responses))
-        }
-    }
-
-    fn wait_for_stats(&self, detail: StatsDetail) -> Result<EngineStats, ControlError> {
-        if ShardThread::is_current() {
-            return Err(Unavailable::OnShard.into());
-        }
-        let pending = self.control.request_stats(detail).into_iter();
-        let responses: Result<_, _> = pending.map(PendingShardStats::wait).collect();
-        Ok(self.control.assemble_stats(responses?))
+        })
     }
 }
 

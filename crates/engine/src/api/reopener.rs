@@ -65,7 +65,7 @@ impl Reopener {
             }
             // The shards log the outcome of each attempt.
             self.in_flight.retain(|_, reopening| block_on(poll_once(reopening)).is_none());
-            let Ok(stats) = client.stats_blocking() else { continue };
+            let Ok(stats) = client.stats().wait() else { continue };
             let failed = failed_partitions(&stats);
             if failed.is_empty() && self.in_flight.is_empty() {
                 return;

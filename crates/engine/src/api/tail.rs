@@ -149,11 +149,6 @@ impl Client {
         tail
     }
 
-    /// [`Client::tail`] as an iterator that waits on this thread. On a shard it yields `OnShard`.
-    pub fn tail_blocking(&self, partition: PartitionId, start: Poll) -> BlockingTail {
-        BlockingTail(self.tail(partition, start))
-    }
-
     fn incarnation(&self, partition: PartitionId) -> Option<u64> {
         self.control.catalog.model().incarnation(partition)
     }
@@ -450,10 +445,19 @@ impl fmt::Debug for Tail {
     }
 }
 
-/// A [`Tail`] that waits on the calling thread, from [`Client::tail_blocking`].
+/// A [`Tail`] that waits on the calling thread, from [`Tail::into_iter`]. On a shard it yields `OnShard`.
 #[derive(Debug)]
 #[must_use = "a tail reads nothing until its messages are taken"]
 pub struct BlockingTail(Tail);
+
+impl IntoIterator for Tail {
+    type Item = Result<Record, TailError>;
+    type IntoIter = BlockingTail;
+
+    fn into_iter(self) -> BlockingTail {
+        BlockingTail(self)
+    }
+}
 
 impl Iterator for BlockingTail {
     type Item = Result<Record, TailError>;

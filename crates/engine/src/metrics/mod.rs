@@ -9,7 +9,7 @@
 //! # fn example(client: &corelog::Client) -> Result<(), Box<dyn std::error::Error>> {
 //! let mut publisher = corelog::metrics::Publisher::new();
 //! loop {
-//!     publisher.publish(&client.totals_blocking()?);
+//!     publisher.publish(&client.totals().wait()?);
 //!     std::thread::sleep(std::time::Duration::from_secs(10));
 //! }
 //! # }

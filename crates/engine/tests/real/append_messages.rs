@@ -29,7 +29,7 @@ fn every_append_api_stores_the_same_bytes_as_the_batch_builder() {
         };
         for result in [
             client.append_messages(PARTITION, messages(count), Ack::Durable).wait(),
-            producer.send_messages_blocking(messages(count), Ack::Durable).unwrap().wait(),
+            producer.send_messages(messages(count), Ack::Durable).wait().unwrap().wait(),
             on_shard(0).unwrap(),
             on_shard(1).unwrap(),
         ] {
@@ -47,8 +47,7 @@ fn appending_messages_that_cannot_form_a_valid_batch_fails_and_stores_nothing() 
     let (_engine, client) =
         open_with_topic(&fresh_dir("append_no_batch"), 1, small_segments_config());
     let refusal = |messages: &[Message<'_>]| {
-        let sent =
-            client.producer(PARTITION).send_messages_blocking(messages.to_vec(), Ack::Written);
+        let sent = client.producer(PARTITION).send_messages(messages.to_vec(), Ack::Written).wait();
         match (client.append_messages(PARTITION, messages.to_vec(), Ack::Written).wait(), sent) {
             (Err(AppendError::Build(one)), Err(AppendError::Build(other))) if one == other => one,
             other => panic!("{other:?}"),

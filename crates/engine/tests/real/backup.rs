@@ -38,9 +38,7 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
             let (client, stop) = (&client, &stop);
             scope.spawn(move || {
                 for tag in (0..1_000).take_while(|_| !stop.load(Ordering::Relaxed)) {
-                    client
-                        .append_blocking(*id, tagged_batch(tag, 1, 70_001), Ack::Durable)
-                        .unwrap();
+                    client.append(*id, tagged_batch(tag, 1, 70_001), Ack::Durable).wait().unwrap();
                     durable.store(tag + 1, Ordering::Release);
                 }
             });
@@ -160,7 +158,7 @@ fn a_backup_with_missing_data_is_incomplete_until_the_loss_is_accepted() {
     let data = dir.join("data");
     let (engine, client) = open_with_topic(&data, 1, small_segments_config());
     for tag in 0..18 {
-        client.append_blocking(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).unwrap();
+        client.append(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).wait().unwrap();
     }
     engine.close_blocking().unwrap();
     let file = |segment| partition_dir(&data, PARTITION).join(segment_file_name(segment));
@@ -210,7 +208,7 @@ fn holes_below_the_committed_start_neither_fail_a_backup_nor_count_as_its_damage
         assert_eq!(file_names(&partition_dir(&backup, PARTITION), ".damaged"), [""; 0]);
         let restored = builder(&backup, 1).open().unwrap();
         let served = poll_to_end(&restored.client(), PARTITION, start, 1 << 20);
-        let first = restored.client().poll_blocking(PARTITION, Poll::first()).unwrap();
+        let first = restored.client().poll(PARTITION, Poll::first()).wait().unwrap();
         assert_eq!((first.first_offset(), served.len() as u64), (Some(start), 14 - start));
     }
 }

@@ -55,7 +55,7 @@ fn the_engine_can_be_used_from_plain_threads() {
                 let id = corelog::PartitionId { partition, ..PARTITION };
                 let append = |tag| {
                     let bytes = tagged_batch(tag, 3, 200);
-                    let appended = client.append_blocking(id, bytes.clone(), Ack::Written);
+                    let appended = client.append(id, bytes.clone(), Ack::Written).wait();
                     SentBatch { bytes, acknowledgement: appended.expect("it fits") }
                 };
                 let sent: Vec<_> = (0..100).map(append).collect();
@@ -103,25 +103,25 @@ fn blocking_calls_on_a_shard_are_refused() {
     let inside = client.clone();
     let other = fresh_dir("blocking_on_shard_other");
     let run = engine.run_on_shard(0, move |_| async move {
-        let append = inside.append_blocking(PARTITION, tagged_batch(1, 1, 10), Ack::Written);
-        assert!(matches!(append, Err(AppendError::OnShard)), "{append:?}");
-        let flush = inside.flush_blocking(PARTITION, Ack::Written);
+        let sent = inside.producer(PARTITION).send(tagged_batch(1, 1, 10), Ack::Written).wait();
+        assert!(matches!(sent, Err(AppendError::OnShard)));
+        let flush = inside.flush(PARTITION, Ack::Written).wait();
         assert!(matches!(flush, Err(AppendError::OnShard)), "{flush:?}");
-        let poll = inside.poll_blocking(PARTITION, Poll::first());
+        let poll = inside.poll(PARTITION, Poll::first()).wait();
         assert!(matches!(poll, Err(PollError::OnShard)), "{poll:?}");
-        let marks = inside.watermarks_blocking(PARTITION);
+        let marks = inside.watermarks(PARTITION).wait();
         assert!(matches!(marks, Err(PollError::OnShard)), "{marks:?}");
         let create = inside.catalog().create_stream("inside").wait();
         assert!(matches!(create, Err(corelog::error::ChangeError::OnShard)), "{create:?}");
-        let stats = inside.stats_blocking();
+        let stats = inside.stats().wait();
         assert!(matches!(stats, Err(ControlError::Unavailable(Unavailable::OnShard))), "{stats:?}");
         let scope = corelog::stats::Scope::Partition(PARTITION);
-        let figures = inside.figures_blocking(scope);
+        let figures = inside.figures(scope).wait();
         assert!(
             matches!(figures, Err(ControlError::Unavailable(Unavailable::OnShard))),
             "{figures:?}"
         );
-        let reopened = inside.reopen_partition_blocking(PARTITION);
+        let reopened = inside.reopen_partition(PARTITION).wait();
         assert!(reopened.is_err_and(|error| error.to_string().contains("shard's own thread")));
         let stored = inside.offset(PARTITION, corelog::consumers::ConsumerKey::group(1)).wait();
         assert!(
@@ -132,7 +132,7 @@ fn blocking_calls_on_a_shard_are_refused() {
         assert!(matches!(opened, Err(corelog::error::OpenError::OnShard)), "{opened:?}");
     });
     block_on(run).expect("it runs to its end");
-    assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), 0);
+    assert_eq!(client.watermarks(PARTITION).wait().expect("it is open").appended(), 0);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -148,7 +148,7 @@ fn a_panic_in_a_user_task_does_not_stop_the_shard() {
     });
     assert!(matches!(block_on(later), Err::<(), _>(RunError::Panicked)));
     // A spawned task panics while it holds polled records.
-    client.append_blocking(PARTITION, tagged_batch(1, 5, 1000), Ack::Written).expect("it fits");
+    client.append(PARTITION, tagged_batch(1, 5, 1000), Ack::Written).wait().expect("it fits");
     let spawner = engine.run_on_shard(0, |shard| async move {
         let inside = shard.clone();
         shard.spawn(async move {
@@ -157,7 +157,7 @@ fn a_panic_in_a_user_task_does_not_stop_the_shard() {
         });
     });
     block_on(spawner).expect("it runs to its end");
-    let stats = || client.stats_blocking().expect("the shard lives");
+    let stats = || client.stats().wait().expect("the shard lives");
     let stats = until("the task panics", stats, |stats| stats.panics > 0);
     assert!(stats.panic.as_ref().is_some_and(|text| text.contains("with records")), "{stats:?}");
     assert_eq!(poll_to_end(&client, PARTITION, 0, 1 << 20).len(), 1);
@@ -231,7 +231,7 @@ fn dropping_append_futures_leaves_no_gap_or_duplicate_in_the_log() {
         drop(call);
     }
     let last =
-        client.append_blocking(PARTITION, tagged_batch(99, 1, 10), Ack::Durable).expect("it fits");
+        client.append(PARTITION, tagged_batch(99, 1, 10), Ack::Durable).wait().expect("it fits");
     let stored = poll_to_end(&client, PARTITION, 0, 1 << 20);
     assert_eq!(stored.len() as u64, last.base_offset + 1, "all in a row, none twice");
     engine.close_blocking().expect("nothing is wrong");

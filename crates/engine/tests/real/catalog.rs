@@ -18,10 +18,7 @@ fn topic_config(partitions: u32) -> TopicConfig {
 
 /// Appends a batch whose payload contains `tag`, and returns its offset.
 fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64) -> u64 {
-    client
-        .append_blocking(id, tagged_batch(tag, 1, 100), Ack::Written)
-        .expect("it fits")
-        .base_offset
+    client.append(id, tagged_batch(tag, 1, 100), Ack::Written).wait().expect("it fits").base_offset
 }
 
 fn batch_count(client: &Client, id: PartitionId) -> usize {
@@ -44,10 +41,10 @@ fn partition_statistics_follow_appends_trims_purges_and_deletions() {
     let second = PartitionId { partition: 1, ..PARTITION };
     let bytes = tagged_batch(1, 3, 100_000);
     for _ in 0..5 {
-        client.append_blocking(second, bytes.clone(), Ack::Written).expect("it fits");
+        client.append(second, bytes.clone(), Ack::Written).wait().expect("it fits");
     }
     let statistics = |scope| {
-        let figures = client.figures_blocking(scope).expect("it is open").into_iter();
+        let figures = client.figures(scope).wait().expect("it is open").into_iter();
         let figures = figures.map(|(id, f)| (id, (f.segments, f.bytes, f.messages, f.last_offset)));
         figures.unzip::<_, _, Vec<_>, Vec<_>>()
     };
@@ -85,9 +82,9 @@ fn a_deleted_topic_is_gone_at_once_and_a_topic_that_reuses_its_id_is_empty() {
         }
     }
     catalog.delete_topic("s", "t").wait().expect("it is there");
-    let error = client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written).unwrap_err();
+    let error = client.append(PARTITION, tagged_batch(1, 1, 1), Ack::Written).wait().unwrap_err();
     assert!(matches!(error, AppendError::UnknownPartition(_)), "{error}");
-    let error = client.poll_blocking(PARTITION, Poll::first()).unwrap_err();
+    let error = client.poll(PARTITION, Poll::first()).wait().unwrap_err();
     assert!(matches!(error, PollError::UnknownPartition(_)), "{error}");
     wait_for_trash_to_shrink_to(&dir, 0);
     assert!(!dir.join("streams/0/topics").exists(), "nothing of it is left");
@@ -120,7 +117,7 @@ fn a_purge_empties_only_the_selected_topic_or_stream() {
         }
     }
     // Polled records stay readable after their partition is purged.
-    let out = client.poll_blocking(PARTITION, Poll::first()).expect("it is there");
+    let out = client.poll(PARTITION, Poll::first()).wait().expect("it is there");
     catalog.purge_topic("s", "a").wait().expect("it is there");
     assert_eq!(crate::support::verified_batches(&out).len(), 5);
     assert_eq!([PARTITION, last, other].map(|id| batch_count(&client, id)), [0, 0, 5]);

@@ -53,7 +53,7 @@ fn create_initial_state(data: &Path) {
         let tag = u64::from(id.stream * 100 + id.topic * 10 + id.partition) + 1;
         for number in 0..tag % 7 + 1 {
             let bytes = tagged_batch(tag * 1_000 + number, 1, 500);
-            client.append_blocking(id, bytes, Ack::Durable).expect("it fits");
+            client.append(id, bytes, Ack::Durable).wait().expect("it fits");
         }
     }
     engine.close_blocking().expect("nothing is wrong");
@@ -79,7 +79,7 @@ fn batches_by_partition(client: &Client) -> BTreeMap<PartitionId, Vec<Vec<u8>>> 
     let all = |id| {
         let poll = Poll::first().max_bytes(1 << 20);
         verified_batches(
-            &client.poll_blocking(id, poll).unwrap_or_else(|error| panic!("{id}: {error}")),
+            &client.poll(id, poll).wait().unwrap_or_else(|error| panic!("{id}: {error}")),
         )
     };
     partition_ids(client).into_iter().map(|id| (id, all(id))).collect()
@@ -219,7 +219,7 @@ fn startup_completes_a_catalog_change_after_a_crash_at_any_step() {
                 assert_eq!(batches_by_partition(&client), wanted, "{what}");
                 let gone = old.len().max(4) as u32 + 7;
                 let orphan = PartitionId::new(0, 0, gone);
-                assert!(client.poll_blocking(orphan, Poll::first()).is_err());
+                assert!(client.poll(orphan, Poll::first()).wait().is_err());
                 assert_only_expected_partition_dirs(&data, &new, &what);
                 engine.close_blocking().expect("nothing is wrong");
             }

@@ -45,7 +45,7 @@ fn exactly_one_racing_writer_wins_each_offset() {
         });
         won.sort_unstable();
         assert_eq!(won, offsets().collect::<Vec<_>>());
-        let stats = client.totals_blocking().unwrap();
+        let stats = client.totals().wait().unwrap();
         assert_eq!(stats.shards[0].journal.is_some_and(|it| it.batches > 0), journal);
     }
 }

@@ -72,7 +72,7 @@ fn names_with_equal_hashes_have_their_own_offsets() {
     let hash = ConsumerKey::consumer(Identifier::Numeric(first.id));
     assert_eq!(first.id, second.id);
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    client.append_blocking(PARTITION, tagged_batch(0, 100, 1), Ack::Durable).unwrap();
+    client.append(PARTITION, tagged_batch(0, 100, 1), Ack::Durable).wait().unwrap();
     client.store_offset(PARTITION, hash, 40, Ack::Durable).wait().unwrap();
     assert_eq!(client.offset(PARTITION, first).wait().unwrap(), Some(40));
     client.store_offset(PARTITION, hash, 50, Ack::Durable).wait().unwrap();
@@ -82,7 +82,7 @@ fn names_with_equal_hashes_have_their_own_offsets() {
     let client = engine.client();
     let offset = |key| client.offset(PARTITION, key).wait().unwrap();
     assert_eq!([second, hash].map(offset), [None, Some(50)]);
-    let polled = client.poll_blocking(PARTITION, Poll::next(second).auto_commit(second)).unwrap();
+    let polled = client.poll(PARTITION, Poll::next(second).auto_commit(second)).wait().unwrap();
     assert_eq!(polled.messages(), 100);
     assert_eq!([first, second].map(offset), [Some(50), Some(99)]);
 }
@@ -91,10 +91,10 @@ fn names_with_equal_hashes_have_their_own_offsets() {
 fn a_poll_that_cannot_commit_fails() {
     let dir = fresh_dir("one_consumer_too_many");
     let (_engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    client.append_blocking(PARTITION, tagged_batch(0, 1, 1), Ack::Durable).unwrap();
+    client.append(PARTITION, tagged_batch(0, 1, 1), Ack::Durable).wait().unwrap();
     let poll = |number| {
         let key = ConsumerKey::consumer(Identifier::Numeric(number));
-        client.poll_blocking(PARTITION, Poll::next(key).auto_commit(key)).map(|it| it.messages())
+        client.poll(PARTITION, Poll::next(key).auto_commit(key)).wait().map(|it| it.messages())
     };
     (0..10_000).for_each(|number| assert_eq!(poll(number).unwrap(), 1));
     let error = poll(10_000).unwrap_err().to_string();
@@ -105,11 +105,11 @@ fn a_poll_that_cannot_commit_fails() {
 fn a_restart_keeps_a_provisional_commit_only_if_it_was_confirmed() {
     let dir = fresh_dir("provisional_commits");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    client.append_blocking(PARTITION, tagged_batch(0, 5, 1), Ack::Durable).unwrap();
+    client.append(PARTITION, tagged_batch(0, 5, 1), Ack::Durable).wait().unwrap();
     let keys = [1, 2].map(|number| ConsumerKey::consumer(Identifier::Numeric(number)));
     let [delivered, _undelivered] = keys.map(|key| {
         client.store_offset(PARTITION, key, 0, Ack::Durable).wait().unwrap();
-        let polled = client.poll_blocking(PARTITION, Poll::next(key).commit_provisionally(key));
+        let polled = client.poll(PARTITION, Poll::next(key).commit_provisionally(key)).wait();
         polled.unwrap().take_provisional_commit().unwrap()
     });
     client

@@ -27,7 +27,7 @@ fn group_key(id: u32) -> ConsumerKey {
 }
 
 fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64, len: usize) {
-    client.append_blocking(id, tagged_batch(tag, 1, len), Ack::Written).expect("it fits");
+    client.append(id, tagged_batch(tag, 1, len), Ack::Written).wait().expect("it fits");
 }
 
 fn segment_count(dir: &Path) -> usize {
@@ -45,7 +45,7 @@ fn a_consumer_resumes_from_its_stored_offset_after_a_restart() {
     }
     let next = |client: &Client, key| {
         let poll = Poll::next(key).auto_commit(key).max_messages(4);
-        client.poll_blocking(PARTITION, poll).expect("it is served").first_offset()
+        client.poll(PARTITION, poll).wait().expect("it is served").first_offset()
     };
     assert_eq!([next(&client, readers), next(&client, readers)], [Some(0), Some(4)]);
     assert_eq!(client.offset(PARTITION, readers).wait().expect("it is known"), Some(7));
@@ -103,8 +103,7 @@ fn offsets_and_groups_survive_changes_of_the_shard_count() {
             let stored = |key| client.offset(*id, key).wait().expect("it is known");
             let (own, of_group) = (stored(consumer_key(7)), stored(group_key(readers)));
             assert_eq!((own, of_group), (Some(round - 1), Some(round)), "{id} on {shards}");
-            let next =
-                client.poll_blocking(*id, Poll::next(consumer_key(7))).expect("it is served");
+            let next = client.poll(*id, Poll::next(consumer_key(7))).wait().expect("it is served");
             let left = 2 * round - round;
             assert_eq!((next.first_offset(), u64::from(next.messages())), (Some(round), left));
             store(&client, *id, round);
@@ -134,11 +133,11 @@ fn code_on_a_shard_can_store_read_and_delete_offsets() {
 fn a_long_poll_is_woken_by_an_append_and_does_not_delay_closing() {
     let dir = fresh_dir("consumers_wait");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    let polls = || client.stats_blocking().expect("it is open").shards[0].polls_in_flight;
+    let polls = || client.stats().wait().expect("it is open").shards[0].polls_in_flight;
     let waiter = client.clone();
     let waiting = thread::spawn(move || {
         let poll = Poll::offset(0).max_wait(Duration::from_secs(3_600));
-        waiter.poll_blocking(PARTITION, poll).expect("it is served").messages()
+        waiter.poll(PARTITION, poll).wait().expect("it is served").messages()
     });
     until("the poll waits", polls, |polls| *polls == 1);
     append_tagged_batch(&client, PARTITION, 1, 10);
@@ -147,7 +146,7 @@ fn a_long_poll_is_woken_by_an_append_and_does_not_delay_closing() {
     let waiter = client.clone();
     let waiting = thread::spawn(move || {
         let poll = Poll::offset(1).max_wait(Duration::from_secs(3_600));
-        waiter.poll_blocking(PARTITION, poll).map(|records| records.messages())
+        waiter.poll(PARTITION, poll).wait().map(|records| records.messages())
     });
     until("the poll waits", polls, |polls| *polls == 1);
     engine.close_blocking().expect("nothing is wrong");
@@ -178,7 +177,7 @@ fn an_updated_expiry_takes_effect_but_keeps_unread_messages() {
     assert_eq!(segment_count(&dir), before + 1, "rolled by age; the group has read one message");
     catalog.delete_group(0, 0, "readers").wait().expect("it is there");
     wait_for_segment_count(&dir, PARTITION, |count| count == 1);
-    assert!(client.poll_blocking(PARTITION, Poll::first()).expect("it is served").is_empty());
+    assert!(client.poll(PARTITION, Poll::first()).wait().expect("it is served").is_empty());
     engine.close_blocking().expect("nothing is wrong");
 
     // The updated options still apply after a restart.
@@ -241,7 +240,7 @@ fn stored_offsets_are_deleted_with_their_group_partition_or_topic() {
     };
     let assert_starts_at_zero = |client: &Client, id, key| {
         assert_eq!(client.offset(id, key).wait().expect("it is known"), None, "{id} {key:?}");
-        let next = client.poll_blocking(id, Poll::next(key)).expect("it is served");
+        let next = client.poll(id, Poll::next(key)).wait().expect("it is served");
         assert_eq!(next.first_offset(), Some(0), "{id} {key:?}");
     };
     fill(&client);

@@ -22,7 +22,7 @@ fn expect_open_error(dir: &Path) -> OpenError {
 fn a_missing_directory_is_created_with_its_parents() {
     let dir = fresh_dir("missing").join("a/b/c");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Durable).expect("it fits");
+    client.append(PARTITION, tagged_batch(1, 1, 1), Ack::Durable).wait().expect("it fits");
     engine.close_blocking().expect("nothing is wrong");
     reopen_and_assert_clean_shutdown(&dir, 1).0.close_blocking().expect("nothing is wrong");
 }
@@ -57,10 +57,12 @@ fn a_data_directory_can_be_opened_by_only_one_engine() {
     let (second, second_client) = open_with_topic(&two, 1, TopicConfig::default());
     for tag in 0..10 {
         first_client
-            .append_blocking(PARTITION, tagged_batch(tag, 1, 1), Ack::Written)
+            .append(PARTITION, tagged_batch(tag, 1, 1), Ack::Written)
+            .wait()
             .expect("it fits");
         second_client
-            .append_blocking(PARTITION, tagged_batch(tag, 1, 1), Ack::Written)
+            .append(PARTITION, tagged_batch(tag, 1, 1), Ack::Written)
+            .wait()
             .expect("it fits");
     }
     let here = std::process::id();

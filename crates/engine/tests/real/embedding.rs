@@ -24,14 +24,13 @@ use crate::support::{
 };
 
 fn append_tagged_batch(client: &Client, tag: u64, len: usize) -> u64 {
-    let appended = client
-        .append_blocking(PARTITION, tagged_batch(tag, 1, len), Ack::Written)
-        .expect("it fits");
+    let appended =
+        client.append(PARTITION, tagged_batch(tag, 1, len), Ack::Written).wait().expect("it fits");
     appended.base_offset
 }
 
 fn segment_count(client: &Client) -> usize {
-    client.figures_blocking(Scope::Partition(PARTITION)).expect("it is served")[0].1.segments
+    client.figures(Scope::Partition(PARTITION)).wait().expect("it is served")[0].1.segments
 }
 
 /// An append returns its offset. A poll does not change the stored offset, so repeating the poll
@@ -44,7 +43,7 @@ fn polling_does_not_advance_the_stored_offset() {
     let offsets: Vec<_> = (0..5).map(|tag| append_tagged_batch(&client, tag, 100)).collect();
     assert_eq!(offsets, [0, 1, 2, 3, 4]);
     let peek = || {
-        let records = client.poll_blocking(PARTITION, Poll::next(me).max_messages(2));
+        let records = client.poll(PARTITION, Poll::next(me).max_messages(2)).wait();
         verified_batches(&records.expect("it is served"))
     };
     let stored = || client.offset(PARTITION, me).wait().expect("it is known");
@@ -67,8 +66,7 @@ fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
     let dir = fresh_dir("full_segment");
     let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     append_tagged_batch(&client, 0, 100);
-    let first =
-        client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is served");
+    let first = client.poll(PARTITION, Poll::first().max_messages(1)).wait().expect("it is served");
     let first = verified_batches(&first);
     let mut tag = 1;
     for rolled in 1..4 {
@@ -80,8 +78,7 @@ fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
     }
     assert!(tag > 3 * (1 << 20) / 60_400, "each is filled: {tag}");
     assert_eq!(poll_to_end(&client, PARTITION, 0, 1 << 20).len() as u64, tag);
-    let again =
-        client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is served");
+    let again = client.poll(PARTITION, Poll::first().max_messages(1)).wait().expect("it is served");
     assert_eq!(verified_batches(&again), first);
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -105,14 +102,14 @@ fn a_reader_polling_by_offset_continues_across_segment_rolls_and_deleted_segment
         let mut next = 0;
         while next < MESSAGES {
             let poll = Poll::offset(next).max_bytes(150_000).max_wait(Duration::from_secs(5));
-            let records = client.poll_blocking(PARTITION, poll).expect("nothing is damaged");
+            let records = client.poll(PARTITION, poll).wait().expect("nothing is damaged");
             match records.is_empty() {
                 true => assert!(records.end_offset() == next, "only the end has nothing"),
                 false => assert_eq!(records.first_offset(), Some(next), "no gap or repeat"),
             }
             next = records.next_offset();
         }
-        let end = client.poll_blocking(PARTITION, Poll::offset(next)).expect("it is served");
+        let end = client.poll(PARTITION, Poll::offset(next)).wait().expect("it is served");
         assert!(end.is_empty() && end.end_offset() == next);
     });
     assert!(done.into_inner() && segment_count(&client) > 6);
@@ -120,12 +117,12 @@ fn a_reader_polling_by_offset_continues_across_segment_rolls_and_deleted_segment
     let mut next = 10;
     let peek = |next| {
         let poll = Poll::offset(next).max_messages(1);
-        client.poll_blocking(PARTITION, poll).expect("it is served")
+        client.poll(PARTITION, poll).wait().expect("it is served")
     };
     assert_eq!(peek(next).first_offset(), Some(10));
     let trimmed = client.delete_segments(PARTITION, 3).wait().expect("nothing is wrong");
     assert_eq!(trimmed.segments, 3);
-    let start = client.watermarks_blocking(PARTITION).expect("it is open").start();
+    let start = client.watermarks(PARTITION).wait().expect("it is open").start();
     assert!(start > next, "the cursor's segment was deleted");
     let mut seen = 0;
     while next < MESSAGES {
@@ -179,7 +176,7 @@ fn reading_segment_files_directly_finds_durable_batches_and_changes_nothing() {
     for tag in 0..40 {
         append_tagged_batch(&client, tag, 60_000);
     }
-    client.flush_blocking(PARTITION, Ack::Durable).expect("the disk works");
+    client.flush(PARTITION, Ack::Durable).wait().expect("the disk works");
     let served = poll_to_end(&client, PARTITION, 0, 1 << 20);
     assert!(read_batches_from_segment_files(&dir) == served, "beside an engine that runs");
     // The direct read has not disturbed the engine.

@@ -24,16 +24,14 @@ fn concurrent_and_repeated_ensure_topic_calls_return_the_same_partitions() {
                     move || {
                         let ids =
                             client.catalog().ensure_topic("shop", topic, config).wait().unwrap();
-                        client
-                            .append_blocking(ids[2], tagged_batch(0, 1, 10), Ack::Written)
-                            .unwrap();
+                        client.append(ids[2], tagged_batch(0, 1, 10), Ack::Written).wait().unwrap();
                     }
                 });
             }
         });
         assert_eq!((catalog.streams().len(), catalog.topics("shop").unwrap().len()), (1, 2));
         let last = catalog.partition("shop", "b", 2).unwrap();
-        assert_eq!(client.watermarks_blocking(last).unwrap().appended(), 4 * run);
+        assert_eq!(client.watermarks(last).wait().unwrap().appended(), 4 * run);
     }
 }
 

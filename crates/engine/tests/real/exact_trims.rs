@@ -44,8 +44,8 @@ fn a_trim_inside_a_batch_holds_after_a_restart_and_in_a_backup() {
         assert_eq!(orders.offsets().wait().unwrap(), 990..1000);
         assert_eq!(orders.size().wait().unwrap(), batch_bytes);
         assert_eq!(slow.position().wait().unwrap(), 990);
-        assert_eq!(client.watermarks_blocking(PARTITION).unwrap().start(), 990);
-        let shard = client.stats_blocking().unwrap().shards.remove(0);
+        assert_eq!(client.watermarks(PARTITION).wait().unwrap().start(), 990);
+        let shard = client.stats().wait().unwrap().shards.remove(0);
         assert_eq!(
             (shard.consumers[0].messages, shard.partitions[0].1.readable_messages),
             (10, 10)
@@ -109,7 +109,7 @@ fn the_start_of_a_log_is_stored_unless_a_state_machine_records_it() {
     let (dir, backup) = (fresh_dir("trim_set_start"), fresh_dir("trim_set_start_backup"));
     let first_offset = |engine: &Engine| {
         engine.client().log(PARTITION).set_visible(10).wait().unwrap();
-        engine.client().poll_blocking(PARTITION, Poll::first()).unwrap().first_offset()
+        engine.client().poll(PARTITION, Poll::first()).wait().unwrap().first_offset()
     };
     let (engine, orders) = open(&dir);
     append_numbers(&orders, 10);

@@ -50,7 +50,7 @@ fn the_recover_example_reports_damage_and_reads_the_rest() {
     for partition in 0..3 {
         for tag in 0..10 {
             let appended =
-                client.append_blocking(id(partition), tagged_batch(tag, 1, 5_000), Ack::Written);
+                client.append(id(partition), tagged_batch(tag, 1, 5_000), Ack::Written).wait();
             appended.expect("it fits");
         }
     }

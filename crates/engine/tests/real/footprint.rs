@@ -52,7 +52,8 @@ fn assert_pool_starts_small_and_grows(dir: &Path, shards: usize) {
             let bytes = tagged_batch(tag, 1, len);
             SentBatch {
                 acknowledgement: client
-                    .append_blocking(PARTITION, bytes.clone(), Ack::Written)
+                    .append(PARTITION, bytes.clone(), Ack::Written)
+                    .wait()
                     .unwrap(),
                 bytes,
             }

@@ -26,7 +26,7 @@ fn concurrent_durable_appends_of_producers_on_a_shard_share_one_write() {
     };
     block_on(engine.run_on_shard(0, start)).expect("it is open");
     assert_eq!(done_receiver.iter().count() as u64, PRODUCERS);
-    let writes = client.stats_blocking().expect("it is open").shards[0].counts.writes;
+    let writes = client.stats().wait().expect("it is open").shards[0].counts.writes;
     // Ideally, each write carries one append of every producer. If the producers split into two
     // groups that take turns, there would be twice as many writes.
     assert!(

@@ -33,7 +33,7 @@ fn open_with_group(name: &str, shards: usize, partitions: u32) -> (Engine, Clien
 
 fn append(client: &Client, partition: u32, messages: u32) {
     let bytes = tagged_batch(u64::from(partition), messages, 10);
-    client.append_blocking(GROUP.partition(partition), bytes, Ack::Written).expect("it fits");
+    client.append(GROUP.partition(partition), bytes, Ack::Written).wait().expect("it fits");
 }
 
 fn poll_from_group_offset() -> Poll {

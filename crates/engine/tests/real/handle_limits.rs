@@ -79,7 +79,7 @@ fn ten_thousand_idle_tails_leave_the_limits_of_their_client_unused() {
     let engine = builder(&fresh_dir("idle_tails"), 1).open().unwrap();
     let [idle, busy] = ["idle", "busy"].map(|name| engine.topic("shop", name).unwrap());
     let (client, busy) = (engine.client(), busy.id().unwrap());
-    let waiting = || client.totals_blocking().unwrap().shards[0].polls_in_flight;
+    let waiting = || client.totals().wait().unwrap().shards[0].polls_in_flight;
     let mut tails = Vec::new();
     while tails.len() < 10_000 {
         for _ in 0..2000 {
@@ -92,7 +92,7 @@ fn ten_thousand_idle_tails_leave_the_limits_of_their_client_unused() {
     }
     assert_eq!(client.in_flight(), (0, 0));
     client.append_messages(busy, [Message::new(b"through")], Ack::Written).wait().unwrap();
-    assert_eq!(client.poll_blocking(busy, Poll::first()).unwrap().messages(), 1);
+    assert_eq!(client.poll(busy, Poll::first()).wait().unwrap().messages(), 1);
     idle.append("wake").wait().unwrap();
     assert!(tails.iter_mut().all(|tail| block_on(tail.next()).unwrap().is_ok()));
     until("no poll is left", waiting, |polls| *polls == 0);

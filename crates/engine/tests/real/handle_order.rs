@@ -119,7 +119,7 @@ fn a_reader_that_is_overtaken_reports_where_to_resume() {
     let append_large = || orders.append_all(vec![vec![7; 600_000]; 2]).wait().unwrap();
     (0..5).for_each(|_| _ = append_large());
     let (mut begun, mut waiting, whole) = (orders.read(..), orders.read(3..6), orders.read(..));
-    let mut tail = engine.client().tail_blocking(orders.id().unwrap(), corelog::Poll::first());
+    let mut tail = engine.client().tail(orders.id().unwrap(), corelog::Poll::first()).into_iter();
     assert_eq!(begun.next().unwrap().unwrap().offset(), 0);
     assert_eq!(tail.next().unwrap().unwrap().offset(), 0);
     orders.trim(8).wait().unwrap();

@@ -15,7 +15,7 @@ fn a_topic_whose_creation_failed_works_when_it_is_requested_again() {
     engine.topic("shop", "orders").unwrap_err();
     let id = engine.client().catalog().partition("shop", "orders", 0).unwrap();
     let batch = crate::support::tagged_batch(1, 1, 10);
-    let refused = engine.client().append_blocking(id, batch, corelog::Ack::Durable).unwrap_err();
+    let refused = engine.client().append(id, batch, corelog::Ack::Durable).wait().unwrap_err();
     assert!(!corelog::Error::from(refused).may_be_stored());
 
     fs::remove_file(dir.join("streams")).unwrap();

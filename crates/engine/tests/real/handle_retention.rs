@@ -87,8 +87,7 @@ fn an_idle_consumer_holds_retention_until_it_is_deleted() {
     let idle = orders.consumer("idle").wait().unwrap();
     idle.commit(0).wait().unwrap();
     orders.set_max_age(Duration::from_nanos(1_000_001)).wait().unwrap();
-    let hold =
-        || engine.client().stats_blocking().unwrap().shards[0].partitions[0].1.retention_hold;
+    let hold = || engine.client().stats().wait().unwrap().shards[0].partitions[0].1.retention_hold;
     until("the consumer holds retention", hold, Option::is_some);
     assert_eq!(orders.offsets().wait().unwrap(), 0..10);
     idle.delete().wait().unwrap();

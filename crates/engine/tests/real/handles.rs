@@ -40,7 +40,7 @@ fn appends_are_durable_unless_the_handle_has_another_level() {
 
     let engine = builder(&fresh_dir("handle_appends"), 1).sync_interval(None).open().unwrap();
     let (orders, client) = (engine.topic("shop", "orders").unwrap(), engine.client());
-    let durable = || client.watermarks_blocking(orders.id().unwrap()).unwrap().durable();
+    let durable = || client.watermarks(orders.id().unwrap()).wait().unwrap().durable();
     assert_eq!(orders.append(b"a").wait().unwrap(), 0);
     assert_eq!(block_on(orders.append_all(["b", "c"])).unwrap(), 1..3);
     assert_eq!(durable(), 3);

@@ -26,19 +26,19 @@ fn a_segment_written_by_iggy_is_served_unchanged_and_accepts_appends() {
     let written = fs::read(source.join(LOG_FILE)).expect("the vector is there");
 
     let (engine, client) = open_and_adopt_segments(&dir);
-    let marks = client.watermarks_blocking(PARTITION).expect("it is open");
+    let marks = client.watermarks(PARTITION).wait().expect("it is open");
     assert_eq!((marks.start(), marks.durable(), marks.appended()), (0, 1_548, 1_548));
     assert_eq!(
         poll_to_end(&client, PARTITION, 0, 50_000).concat(),
         written,
         "as the server wrote it"
     );
-    let last = client.poll_blocking(PARTITION, Poll::last(1)).expect("nothing is damaged");
+    let last = client.poll(PARTITION, Poll::last(1)).wait().expect("nothing is damaged");
     assert_eq!((last.first_offset(), last.next_offset()), (Some(1_547), 1_548));
     let before = last.batches().next().expect("one").expect("a header").header().base_timestamp;
 
     let appended =
-        client.append_blocking(PARTITION, tagged_batch(1, 2, 100), Ack::Durable).expect("it fits");
+        client.append(PARTITION, tagged_batch(1, 2, 100), Ack::Durable).wait().expect("it fits");
     assert_eq!(appended.base_offset, 1_548);
     assert!(appended.base_timestamp > before);
     engine.close_blocking().expect("nothing is wrong");

@@ -49,7 +49,7 @@ fn a_disabled_journal_adds_no_file_and_keeps_the_catalog_version() {
     let (engine, client) = open_with_partitions(builder, 3);
     assert!(partition_dir(&dir, nth_partition(2)).join("manifest").exists());
     ledger.append_and_record(&client, &first_partitions(2), 2, 100);
-    let shards = client.stats_blocking().unwrap().shards;
+    let shards = client.stats().wait().unwrap().shards;
     assert!(shards.iter().all(|shard| shard.journal.is_none() && shard.deferred == 0));
     let known = ["LOCK", "catalog.redb", "catalog.reserve", "streams", "trash"];
     let found = file_names(&dir, "");
@@ -184,7 +184,7 @@ fn partitions_by_shard() -> (Vec<PartitionId>, Vec<PartitionId>) {
 
 fn assert_read_only(client: &Client, ids: &[PartitionId]) {
     for id in ids {
-        let error = client.append_blocking(*id, tagged_batch(0, 1, 1), Ack::Durable).unwrap_err();
+        let error = client.append(*id, tagged_batch(0, 1, 1), Ack::Durable).wait().unwrap_err();
         assert!(
             matches!(error, AppendError::Storage(storage::AppendError::Poisoned(_))),
             "{error}"
@@ -241,8 +241,7 @@ fn a_journal_whose_head_is_zeroed_is_lost_and_not_taken_for_an_unfinished_one() 
     let (_engine, client) = open_engine(journaled_builder(&dir, 2));
     let (victims, _) = partitions_by_shard();
     assert_read_only(&client, &victims);
-    let error =
-        client.append_blocking(victims[0], tagged_batch(0, 1, 1), Ack::Durable).unwrap_err();
+    let error = client.append(victims[0], tagged_batch(0, 1, 1), Ack::Durable).wait().unwrap_err();
     assert!(error.to_string().contains("the journal's head is zeroed"), "{error}");
 }
 
@@ -369,14 +368,14 @@ fn a_damaged_journal_batch_is_reported_as_corrupt_and_the_journal_is_quarantined
     bytes[at + frames.len() - 1] ^= 1;
     fs::write(&path, &bytes).unwrap();
     let (_engine, client) = open_engine(journaled_builder(&dir, 2));
-    let error = client.poll_blocking(victim, Poll::offset(1)).map(drop).unwrap_err();
+    let error = client.poll(victim, Poll::offset(1)).wait().map(drop).unwrap_err();
     let PollError::Storage(storage::PollError::Corrupt { resume_offset, .. }) = error else {
         panic!("{error}");
     };
     assert_eq!(resume_offset, Some(2));
     assert_same_batches(victim, &sent[2..], &poll_to_end(&client, victim, 2, 1 << 20));
     assert_eq!(
-        client.append_blocking(victim, tagged_batch(0, 1, 1), Ack::Durable).unwrap().base_offset,
+        client.append(victim, tagged_batch(0, 1, 1), Ack::Durable).wait().unwrap().base_offset,
         3
     );
     ledger.assert_stored(&client);

@@ -81,7 +81,7 @@ pub(crate) fn sum_journal_statistic(
     client: &Client,
     statistic: impl Fn(JournalStats) -> u64,
 ) -> u64 {
-    client.totals_blocking().unwrap().shards.iter().filter_map(|s| s.journal).map(statistic).sum()
+    client.totals().wait().unwrap().shards.iter().filter_map(|s| s.journal).map(statistic).sum()
 }
 
 /// Returns the number of batches that were replayed from journals at startup.

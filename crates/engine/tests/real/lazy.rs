@@ -22,11 +22,11 @@ fn partitions_with_directories(dir: &Path) -> Vec<u32> {
 }
 
 fn unopened_partition_count(client: &Client) -> usize {
-    client.totals_blocking().unwrap().shards.iter().map(|shard| shard.deferred).sum()
+    client.totals().wait().unwrap().shards.iter().map(|shard| shard.deferred).sum()
 }
 
 fn message_counts(client: &Client, scope: Scope) -> Vec<u64> {
-    client.figures_blocking(scope).unwrap().iter().map(|(_, figures)| figures.messages).collect()
+    client.figures(scope).wait().unwrap().iter().map(|(_, figures)| figures.messages).collect()
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn unused_partitions_have_statistics_but_no_directory() {
             assert_eq!(message_counts(client, scope), [0, 0, 3, 0]);
         }
         assert_eq!(message_counts(client, Scope::Partition(PARTITION)), [0]);
-        let shards = client.stats_blocking().unwrap().shards;
+        let shards = client.stats().wait().unwrap().shards;
         assert_eq!(shards.iter().map(|shard| shard.partitions.len()).sum::<usize>(), 1);
         assert_eq!(
             (unopened_partition_count(client), partitions_with_directories(&dir)),
@@ -74,18 +74,18 @@ fn an_unused_partition_handles_any_first_request_like_an_empty_partition() {
         let dir = fresh_dir(&format!("lazy_first_{is_on}"));
         let (_engine, client) = open_with_partitions(journaled_builder(&dir, 2).journal(is_on), 10);
         let appended =
-            client.append_blocking(nth_partition(0), tagged_batch(0, 1, 1), Ack::Durable).unwrap();
+            client.append(nth_partition(0), tagged_batch(0, 1, 1), Ack::Durable).wait().unwrap();
         assert_eq!(appended.base_offset, 0);
-        assert!(client.poll_blocking(nth_partition(1), Poll::first()).unwrap().is_empty());
+        assert!(client.poll(nth_partition(1), Poll::first()).wait().unwrap().is_empty());
         assert_eq!(client.offset(nth_partition(2), me).wait().unwrap(), None);
-        assert_eq!(client.watermarks_blocking(nth_partition(3)).unwrap().appended(), 0);
-        client.flush_blocking(nth_partition(4), Ack::Durable).unwrap();
+        assert_eq!(client.watermarks(nth_partition(3)).wait().unwrap().appended(), 0);
+        client.flush(nth_partition(4), Ack::Durable).wait().unwrap();
         client.delete_segments(nth_partition(5), 1).wait().unwrap();
         assert_eq!(client.log(nth_partition(6)).bounds().wait().unwrap().end, 0);
         let stored = client.store_offset(nth_partition(7), me, 5, Ack::Durable).wait();
         assert!(matches!(stored, Err(OffsetError::Storage(_))), "{stored:?}");
-        let reopened = client.reopen_partition_blocking(nth_partition(8));
-        let unknown = client.poll_blocking(nth_partition(10), Poll::first());
+        let reopened = client.reopen_partition(nth_partition(8)).wait();
+        let unknown = client.poll(nth_partition(10), Poll::first()).wait();
         assert!(matches!(unknown, Err(PollError::UnknownPartition(_))));
         assert!(partitions_with_directories(&dir).starts_with(&[0, 1, 2, 3, 4, 5, 6, 7]));
         assert_eq!(partitions_with_directories(&dir).contains(&9), !is_on);
@@ -108,7 +108,7 @@ fn requests_keep_their_order_while_the_partition_directory_is_being_created() {
         .map(|(bytes, call)| SentBatch { bytes, acknowledgement: call.wait().unwrap() })
         .collect();
     flushed.wait().unwrap();
-    assert_eq!(client.watermarks_blocking(PARTITION).unwrap().durable(), 100);
+    assert_eq!(client.watermarks(PARTITION).wait().unwrap().durable(), 100);
     assert_eq!(waiting.wait().unwrap().first_offset(), Some(0));
     assert!(sent.iter().map(|sent| sent.acknowledgement.base_offset).eq(0..100));
     assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
@@ -171,7 +171,7 @@ fn a_lost_directory_is_distinguished_from_one_that_was_never_created() {
             let failed = engine.opened().not_clean.iter().filter(|(_, result)| result.is_err());
             assert_eq!(failed.count(), usize::from(!is_lazy));
             let error =
-                client.append_blocking(PARTITION, tagged_batch(0, 1, 1), Ack::Durable).unwrap_err();
+                client.append(PARTITION, tagged_batch(0, 1, 1), Ack::Durable).wait().unwrap_err();
             assert!(matches!(error, AppendError::PartitionFailed(_)), "{error}");
             assert_eq!(partitions_with_directories(&dir), if is_on { vec![] } else { vec![1] });
         }
@@ -216,7 +216,7 @@ fn unused_partitions_can_be_purged_removed_and_deleted() {
     );
     catalog.remove_partitions(0, 0, 2).wait().unwrap();
     let error =
-        client.append_blocking(nth_partition(3), tagged_batch(0, 1, 1), Ack::Durable).unwrap_err();
+        client.append(nth_partition(3), tagged_batch(0, 1, 1), Ack::Durable).wait().unwrap_err();
     assert!(matches!(error, AppendError::UnknownPartition(_)), "{error}");
     catalog.add_partitions(0, 0, 1).wait().unwrap();
     ledger.0.clear();
@@ -322,8 +322,7 @@ fn with_lazy_opening_consumer_offsets_into_journaled_batches_survive_a_restart()
         let (_engine, client) = open_engine(journaled_builder(&dir, 2).open_lazily(true));
         client.store_offset(nth_partition(0), me, 1, Ack::Durable).wait().unwrap();
         assert_eq!(client.offset(nth_partition(1), me).wait().unwrap(), stored);
-        let records =
-            client.poll_blocking(nth_partition(1), Poll::first().auto_commit(me)).unwrap();
+        let records = client.poll(nth_partition(1), Poll::first().auto_commit(me)).wait().unwrap();
         assert_eq!(records.messages(), 2);
     }
 }

@@ -49,7 +49,8 @@ fn each_restart_leaks_at_most_one_descriptor_per_shard_and_little_memory() {
             create_topic(&client, TopicConfig { partitions: 4, ..TopicConfig::default() });
         }
         client
-            .append_blocking(PARTITION, tagged_batch(round, 1, 1_000), Ack::Durable)
+            .append(PARTITION, tagged_batch(round, 1, 1_000), Ack::Durable)
+            .wait()
             .expect("it fits");
         match round % 2 {
             0 => engine.close_blocking().expect("nothing is wrong"),
@@ -112,7 +113,8 @@ fn thousands_of_dropped_futures_leak_nothing() {
     let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     for tag in 0..700 {
         client
-            .append_blocking(PARTITION, tagged_batch(tag, 1, 4_000), Ack::Appended)
+            .append(PARTITION, tagged_batch(tag, 1, 4_000), Ack::Appended)
+            .wait()
             .expect("it fits");
     }
     let round = |number: u64| {
@@ -132,7 +134,7 @@ fn thousands_of_dropped_futures_leak_nothing() {
     assert!(grown < 16 << 10, "{grown} KiB for 20,000 rounds");
     // A dropped append may be stored, but at most once, and the log has no gaps.
     let last =
-        client.append_blocking(PARTITION, tagged_batch(0, 1, 10), Ack::Durable).expect("it fits");
+        client.append(PARTITION, tagged_batch(0, 1, 10), Ack::Durable).wait().expect("it fits");
     assert_eq!(poll_to_end(&client, PARTITION, 0, 1 << 20).len() as u64, last.base_offset + 1);
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -25,7 +25,7 @@ fn open_files_below(dir: &Path) -> Vec<PathBuf> {
 
 fn append_tagged_batch(client: &Client, tag: u64) -> SentBatch {
     let bytes = tagged_batch(tag, 2, 30_000);
-    let appended = client.append_blocking(PARTITION, bytes.clone(), Ack::Durable).expect("it fits");
+    let appended = client.append(PARTITION, bytes.clone(), Ack::Durable).wait().expect("it fits");
     SentBatch { bytes, acknowledgement: appended }
 }
 
@@ -56,7 +56,7 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     let read_far_apart = |client: &Client, sent: &[SentBatch]| {
         for number in (0..sent.len()).step_by(19) {
             let at = sent[number].acknowledgement.base_offset;
-            let records = client.poll_blocking(PARTITION, Poll::offset(at).max_messages(1));
+            let records = client.poll(PARTITION, Poll::offset(at).max_messages(1)).wait();
             assert_eq!(records.expect("it is read").first_offset(), Some(at));
         }
     };
@@ -81,7 +81,7 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     // The test now holds nearly all descriptors, so polls may fail.
     for number in (0..sent.len()).step_by(190) {
         let at = sent[number].acknowledgement.base_offset;
-        match client.poll_blocking(PARTITION, Poll::offset(at).max_messages(1)) {
+        match client.poll(PARTITION, Poll::offset(at).max_messages(1)).wait() {
             Ok(records) => assert_eq!(records.first_offset(), Some(at)),
             Err(error) => assert!(error.to_string().contains("os error 24"), "{error}"),
         }
@@ -235,7 +235,7 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
         // Most appends do not wait for their write, so all partitions have unwritten data in their
         // tail buffers.
         let ack = if number % 64 == 63 { Ack::Written } else { Ack::Appended };
-        client.append_blocking(id, one.clone(), ack).expect("it fits");
+        client.append(id, one.clone(), ack).wait().expect("it fits");
     }
     let written = peak_resident_bytes();
     assert!(written < max_bytes, "{} MiB while {} are written", written >> 20, TOTAL_BYTES >> 20);
@@ -249,7 +249,7 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
         let mut next = 0;
         loop {
             let poll = Poll::offset(next).max_bytes(POLL_BYTES);
-            let records = client.poll_blocking(id, poll).expect("it reads");
+            let records = client.poll(id, poll).wait().expect("it reads");
             if records.is_empty() {
                 break;
             }
@@ -283,20 +283,19 @@ fn the_largest_batch_can_be_polled_while_all_leases_are_held() {
     let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     for tag in 0..41 {
         let bytes = tagged_batch(tag, 1, (512 << 10) + 8_192);
-        client.append_blocking(PARTITION, bytes, Ack::Written).expect("it fits");
+        client.append(PARTITION, bytes, Ack::Written).wait().expect("it fits");
     }
     let largest = tagged_batch(99, 1, (64 << 20) - 256 - 48);
-    let appended =
-        client.append_blocking(PARTITION, largest.clone(), Ack::Durable).expect("it fits");
+    let appended = client.append(PARTITION, largest.clone(), Ack::Durable).wait().expect("it fits");
     let last = appended.base_offset;
     // Restart, so that the polls read from disk.
     engine.close_blocking().expect("nothing is wrong");
     let engine = builder(&dir, 1).limits(limits).open().expect("it opens again");
     let client = engine.client();
-    let copied = || client.stats_blocking().expect("it is open").memory[0].copied;
+    let copied = || client.stats().wait().expect("it is open").memory[0].copied;
     let mut kept = Vec::new();
     for offset in (0..41).cycle().take(200) {
-        let records = client.poll_blocking(PARTITION, Poll::offset(offset).max_messages(1));
+        let records = client.poll(PARTITION, Poll::offset(offset).max_messages(1)).wait();
         kept.push(records.expect("it is there"));
         if copied() > 4 {
             break;

@@ -18,19 +18,19 @@ fn append_batches_of_varied_sizes(client: &Client) -> Vec<SentBatch> {
         .map(|tag| {
             let bytes = tagged_batch(tag, 1 + tag as u32 % 5, 3_000 + tag as usize * 450);
             let ack = [Ack::Appended, Ack::Written, Ack::Durable][tag as usize % 3];
-            let appended = client.append_blocking(PARTITION, bytes.clone(), ack).expect("it fits");
+            let appended = client.append(PARTITION, bytes.clone(), ack).wait().expect("it fits");
             SentBatch { bytes, acknowledgement: appended }
         })
         .collect()
 }
 
 fn first_polled_offset(client: &Client, poll: Poll) -> Option<u64> {
-    client.poll_blocking(PARTITION, poll).expect("nothing is damaged").first_offset()
+    client.poll(PARTITION, poll).wait().expect("nothing is damaged").first_offset()
 }
 
 /// Checks every kind of poll start position against the batches that were sent.
 fn assert_poll_strategies(client: &Client, sent: &[SentBatch]) {
-    let end = client.watermarks_blocking(PARTITION).expect("it is open").appended();
+    let end = client.watermarks(PARTITION).wait().expect("it is open").appended();
     let last = sent.last().expect("there is one").acknowledgement;
     assert_eq!(end, last.base_offset + u64::from(last.message_count));
     assert_eq!(first_polled_offset(client, Poll::first()), Some(0));
@@ -53,7 +53,7 @@ fn assert_poll_strategies(client: &Client, sent: &[SentBatch]) {
     let whole =
         sent.iter().find(|sent| sent.acknowledgement.message_count == 5).expect("there is one");
     let middle = Poll::offset(whole.acknowledgement.base_offset + 2).max_messages(2);
-    let records = client.poll_blocking(PARTITION, middle).expect("nothing is damaged");
+    let records = client.poll(PARTITION, middle).wait().expect("nothing is damaged");
     assert_eq!(records.messages(), 2);
     assert_eq!(records.next_offset(), whole.acknowledgement.base_offset + 4);
     let sliced = &verified_batches(&records)[0];
@@ -72,8 +72,8 @@ fn every_poll_strategy_works_before_and_after_a_restart() {
     let mut sent = append_batches_of_varied_sizes(&client);
     assert_poll_strategies(&client, &sent);
     assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 200_000));
-    client.flush_blocking(PARTITION, Ack::Durable).expect("the disk works");
-    let marks = client.watermarks_blocking(PARTITION).expect("it is open");
+    client.flush(PARTITION, Ack::Durable).wait().expect("the disk works");
+    let marks = client.watermarks(PARTITION).wait().expect("it is open");
     assert_eq!(marks.durable(), marks.appended());
     engine.close_blocking().expect("nothing is wrong");
 
@@ -88,7 +88,7 @@ fn every_poll_strategy_works_before_and_after_a_restart() {
 fn append_one_more_batch(client: &Client, before: &[SentBatch]) -> Vec<SentBatch> {
     let last = before.last().expect("there is one").acknowledgement;
     let bytes = tagged_batch(1_000, 2, 10);
-    let appended = client.append_blocking(PARTITION, bytes.clone(), Ack::Written).expect("it fits");
+    let appended = client.append(PARTITION, bytes.clone(), Ack::Written).wait().expect("it fits");
     assert_eq!(appended.base_offset, last.base_offset + u64::from(last.message_count));
     assert!(appended.base_timestamp > last.base_timestamp);
     vec![SentBatch { bytes, acknowledgement: appended }]
@@ -140,8 +140,8 @@ fn a_topic_that_enforces_fsync_acknowledges_only_durable_appends() {
     let (engine, client) = open_with_topic(&dir, 1, config);
     for tag in 0..40 {
         let bytes = tagged_batch(tag, 3, 12_000);
-        let appended = client.append_blocking(PARTITION, bytes, Ack::Appended).expect("it fits");
-        let marks = client.watermarks_blocking(PARTITION).expect("it is open");
+        let appended = client.append(PARTITION, bytes, Ack::Appended).wait().expect("it fits");
+        let marks = client.watermarks(PARTITION).wait().expect("it is open");
         let end = appended.base_offset + u64::from(appended.message_count);
         assert!(marks.durable() >= end, "{marks:?}");
         assert_eq!(first_polled_offset(&client, Poll::offset(end)), None, "polls end at durable");
@@ -156,8 +156,7 @@ fn the_largest_batch_is_read_back_before_and_after_a_restart() {
     let frame = (64 << 20) - 256 - 48;
     let largest = tagged_batch(1, 1, frame);
     assert_eq!(largest.len(), 64 << 20);
-    let appended =
-        client.append_blocking(PARTITION, largest.clone(), Ack::Written).expect("it fits");
+    let appended = client.append(PARTITION, largest.clone(), Ack::Written).wait().expect("it fits");
     let mut sent = vec![SentBatch { bytes: largest, acknowledgement: appended }];
     sent.extend(append_one_more_batch(&client, &sent));
     assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));

@@ -34,12 +34,12 @@ fn tagged_batch(tag: u64) -> Vec<u8> {
 }
 
 fn append_with_written_ack(client: &Client, id: PartitionId, tag: u64) {
-    client.append_blocking(id, tagged_batch(tag), Ack::Written).expect("it fits");
+    client.append(id, tagged_batch(tag), Ack::Written).wait().expect("it fits");
 }
 
 /// Returns the first byte of each payload in a partition.
 fn first_byte_of_each_stored_payload(client: &Client, id: PartitionId) -> Vec<u8> {
-    let records = client.poll_blocking(id, Poll::first()).expect("it is served");
+    let records = client.poll(id, Poll::first()).wait().expect("it is served");
     first_byte_of_each_payload(&records)
 }
 
@@ -104,7 +104,7 @@ fn assert_executor_death_is_isolated(runtime: Runtime) {
         (0..10).for_each(|tag| append_with_written_ack(&client, id, tag));
     }
     let [lost, alive] = PARTITIONS;
-    let held = client.poll_blocking(lost, Poll::first()).expect("it is served");
+    let held = client.poll(lost, Poll::first()).wait().expect("it is served");
     let at_the_end = || Poll::offset(1_000).max_wait(Duration::from_secs(3_600));
     let waiting = client.poll(lost, at_the_end());
     let dying_shard = lost.owner(2);
@@ -131,7 +131,7 @@ fn assert_executor_death_is_isolated(runtime: Runtime) {
     assert!(matches!(waited, Err(PollError::Closed)), "{waited:?}");
     let waited = waiting.wait();
     assert!(matches!(waited, Err(PollError::Closed)), "{waited:?}");
-    let late = client.append_blocking(lost, tagged_batch(99), Ack::Written);
+    let late = client.append(lost, tagged_batch(99), Ack::Written).wait();
     assert!(matches!(late, Err(AppendError::Closed)), "{late:?}");
     append_with_written_ack(&client, alive, 10);
     assert_eq!(first_byte_of_each_stored_payload(&client, alive), (0..11).collect::<Vec<_>>());

@@ -40,7 +40,7 @@ fn read_to_end(client: &Client, mut next: u64, count: u32) -> Vec<Record> {
     let mut read = Vec::new();
     loop {
         let poll = Poll::offset(next).max_messages(count).max_bytes(8 << 20);
-        let records = client.poll_blocking(PARTITION, poll).unwrap();
+        let records = client.poll(PARTITION, poll).wait().unwrap();
         assert_eq!(records.iter().count(), records.messages() as usize);
         read.extend(records.iter().map(Result::unwrap));
         if records.lag() == 0 {
@@ -56,9 +56,7 @@ fn every_offset_range_is_read_correctly_from_memory_and_from_disk() {
     let dir = fresh_dir("messages_ranges");
     let (mut engine, mut client) = open_with_topic(&dir, 1, TopicConfig::default());
     let append = |range| {
-        client
-            .append_blocking(PARTITION, numbered_batch(range, PAYLOAD_BYTES), Ack::Written)
-            .unwrap()
+        client.append(PARTITION, numbered_batch(range, PAYLOAD_BYTES), Ack::Written).wait().unwrap()
     };
     let times = [0..4, 4..8, 8..12].map(|range| append(range).base_timestamp);
     for _ in ["memory", "disk"] {
@@ -81,8 +79,8 @@ fn every_offset_range_is_read_correctly_from_memory_and_from_disk() {
 fn record_payloads_point_into_the_polled_buffers_without_a_copy() {
     let (_engine, client) =
         open_with_topic(&fresh_dir("messages_views"), 1, TopicConfig::default());
-    client.append_blocking(PARTITION, numbered_batch(0..5, 100), Ack::Durable).unwrap();
-    let records = client.poll_blocking(PARTITION, Poll::offset(2)).unwrap();
+    client.append(PARTITION, numbered_batch(0..5, 100), Ack::Durable).wait().unwrap();
+    let records = client.poll(PARTITION, Poll::offset(2)).wait().unwrap();
     let payloads: Vec<_> = records.iter().map(|record| record.unwrap().into_payload()).collect();
     assert_eq!(payloads.len(), 3);
     for payload in payloads {
@@ -120,9 +118,9 @@ fn messages_in_an_iggy_segment_get_consecutive_offsets_despite_wrong_offset_delt
     let segment = with_wrong_offset_deltas(numbered_batch(0..4, 10));
     fs::write(partition.join("00000000000000000000.log"), segment).unwrap();
     let (_engine, client) = open_and_adopt_segments(&dir);
-    let adopted = client.poll_blocking(PARTITION, Poll::first()).unwrap();
+    let adopted = client.poll(PARTITION, Poll::first()).wait().unwrap();
     let again = adopted.batches().next().unwrap().unwrap().to_appendable().unwrap();
-    client.append_blocking(PARTITION, again, Ack::Appended).unwrap();
+    client.append(PARTITION, again, Ack::Appended).wait().unwrap();
     let read = read_to_end(&client, 1, 100);
     assert_eq!(read.len(), 7);
     for (n, record) in (1..).zip(read) {
@@ -134,9 +132,9 @@ fn messages_in_an_iggy_segment_get_consecutive_offsets_despite_wrong_offset_delt
 #[test]
 fn a_poll_at_or_beyond_the_end_of_the_log_reports_zero_lag() {
     let (_engine, client) = open_with_topic(&fresh_dir("messages_lag"), 1, TopicConfig::default());
-    client.append_blocking(PARTITION, tagged_batch(0, 5, 10), Ack::Appended).unwrap();
+    client.append(PARTITION, tagged_batch(0, 5, 10), Ack::Appended).wait().unwrap();
     let poll =
-        |offset| client.poll_blocking(PARTITION, Poll::offset(offset).max_messages(2)).unwrap();
+        |offset| client.poll(PARTITION, Poll::offset(offset).max_messages(2)).wait().unwrap();
     assert_eq!([0, 3, 5, 1_000_000].map(|offset| poll(offset).lag()), [3, 0, 0, 0]);
     let beyond = poll(1_000_000);
     assert_eq!((beyond.next_offset(), beyond.end_offset()), (1_000_000, 5));
@@ -148,18 +146,18 @@ fn a_batch_polled_from_its_middle_can_be_appended_again() {
     let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
     let (_engine, client) = open_with_topic(&fresh_dir("messages_again"), 1, config);
     let copy = PartitionId { partition: 1, ..PARTITION };
-    client.append_blocking(PARTITION, numbered_batch(0..6, 20), Ack::Appended).unwrap();
-    let records = client.poll_blocking(PARTITION, Poll::offset(2).max_messages(3)).unwrap();
+    client.append(PARTITION, numbered_batch(0..6, 20), Ack::Appended).wait().unwrap();
+    let records = client.poll(PARTITION, Poll::offset(2).max_messages(3)).wait().unwrap();
     let sliced = records.batches().next().unwrap().unwrap();
-    let verbatim = client.append_blocking(copy, sliced.bytes().to_vec(), Ack::Appended);
+    let verbatim = client.append(copy, sliced.bytes().to_vec(), Ack::Appended).wait();
     assert!(matches!(verbatim, Err(AppendError::Refused(_))));
 
-    client.append_blocking(copy, sliced.to_appendable().unwrap(), Ack::Appended).unwrap();
+    client.append(copy, sliced.to_appendable().unwrap(), Ack::Appended).wait().unwrap();
     let read: Vec<_> = records.iter().map(Result::unwrap).collect();
     let rebuilt = BatchBuilder::build(read.iter().map(Record::to_message)).unwrap();
-    client.append_blocking(copy, rebuilt, Ack::Appended).unwrap();
+    client.append(copy, rebuilt, Ack::Appended).wait().unwrap();
 
-    let copied = client.poll_blocking(copy, Poll::first()).unwrap();
+    let copied = client.poll(copy, Poll::first()).wait().unwrap();
     assert_eq!(copied.messages(), 6);
     for (n, record) in [2, 3, 4, 2, 3, 4].into_iter().zip(copied) {
         assert_is_message_number(&record.unwrap(), n, 20);

@@ -27,7 +27,7 @@ fn create_filled_topic(client: &Client, name: &str, batches: u64) -> PartitionId
         client.catalog().create_topic("s", name, TopicConfig::default()).wait().unwrap();
     let id = PartitionId::new(stream, topic, 0);
     for tag in 0..batches {
-        client.append_blocking(id, tagged_batch(tag, 1, 10), Ack::Written).unwrap();
+        client.append(id, tagged_batch(tag, 1, 10), Ack::Written).wait().unwrap();
     }
     id
 }
@@ -158,7 +158,7 @@ fn a_moved_directory_is_reported_and_works_through_a_symlink() {
     for level in partition.ancestors().take(6) {
         fs::rename(level, &elsewhere).unwrap();
         let error =
-            open_two_shards(&dir).client().watermarks_blocking(PARTITION).unwrap_err().to_string();
+            open_two_shards(&dir).client().watermarks(PARTITION).wait().unwrap_err().to_string();
         assert!(error.contains(partition.to_str().unwrap()), "{error}");
         symlink(&elsewhere, level).expect("nothing was created in its place");
         assert_eq!(topic_summaries(&dir), ["s/t=2"]);
@@ -300,8 +300,8 @@ fn an_emptied_directory_is_not_served_until_the_loss_is_accepted() {
     create_filled_topic(&open_two_shards(&dir).client(), "t", 2);
     empty().unwrap();
     let engine = open_two_shards(&dir);
-    assert!(engine.client().reopen_partition_blocking(PARTITION).is_err());
-    let error = engine.client().watermarks_blocking(PARTITION).unwrap_err().to_string();
+    assert!(engine.client().reopen_partition(PARTITION).wait().is_err());
+    let error = engine.client().watermarks(PARTITION).wait().unwrap_err().to_string();
     assert!(error.contains(partition.to_str().unwrap()), "{error}");
     assert!(
         error.contains("corelog-broker losses") && file_names(&partition, "").is_empty(),
@@ -334,11 +334,11 @@ fn startup_completes_an_interrupted_topic_creation_that_left_an_empty_directory(
 fn expiry_is_suspended_after_a_startup_with_the_clock_far_ahead() {
     let dir = fresh_dir("clock_ahead_at_start");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    client.append_blocking(PARTITION, tagged_batch(0, 1, 10), Ack::Written).unwrap();
+    client.append(PARTITION, tagged_batch(0, 1, 10), Ack::Written).wait().unwrap();
     drop(engine);
     let catalog = fs::File::open(dir.join("catalog.redb")).unwrap();
     catalog.set_modified(SystemTime::now() - Duration::from_secs(365 * 86_400)).unwrap();
-    let start = |engine: &Engine| engine.client().watermarks_blocking(PARTITION).unwrap().start();
+    let start = |engine: &Engine| engine.client().watermarks(PARTITION).wait().unwrap().start();
     let engine = builder(&dir, 1).open().unwrap();
     let expiry = TopicUpdate::default().message_expiry(Some(Duration::from_micros(1)));
     engine.client().catalog().alter_topic(0, 0, expiry).wait().unwrap();

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog::calls::Call;
 use corelog::error::AppendError;
-use corelog::{Ack, Appended, Poll, TopicConfig};
+use corelog::{Ack, Appended, Poll};
 
 use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, fresh_dir, open_with_topic, poll_to_end,
-    small_limits, small_segments_config, tagged_batch,
+    PARTITION, SentBatch, assert_same_batches, fresh_dir, open_with_topic, poll_to_end,
+    small_segments_config, tagged_batch,
 };
 
 #[test]
@@ -28,42 +28,6 @@ fn pipelined_appends_keep_their_order() {
         assert_eq!(sent.acknowledgement.base_offset, 2 * number as u64);
     }
     assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
-    engine.close_blocking().expect("nothing is wrong");
-}
-
-/// With a very low in-flight limit the engine often returns `Busy`. A producer still keeps its
-/// order.
-#[test]
-fn a_producer_keeps_its_order_across_busy_errors() {
-    let dir = fresh_dir("across_busy");
-    let mut limits = small_limits();
-    limits.appends_in_flight = 4;
-    let engine = builder(&dir, 1).limits(limits).open().expect("a fresh directory opens");
-    let client = engine.client();
-    crate::support::create_topic(&client, TopicConfig::default());
-    let mut producer = client.producer(PARTITION);
-    let mut in_flight: VecDeque<Call<Appended, AppendError>> = VecDeque::new();
-    let (mut busy, mut offsets) = (0, Vec::new());
-    for tag in 0..500 {
-        let mut call = producer.append(tagged_batch(tag, 1, 300), Ack::Written);
-        while let Some(AppendError::Busy) = call.refusal() {
-            busy += 1;
-            let out_of_turn = producer.append(tagged_batch(9_999, 1, 10), Ack::Written);
-            assert!(matches!(out_of_turn.refusal(), Some(AppendError::OutOfTurn)));
-            if let Some(oldest) = in_flight.pop_front() {
-                offsets.push(oldest.wait().expect("it fits").base_offset);
-            }
-            call = producer.retry().expect("the refused batch is kept");
-        }
-        in_flight.push_back(call);
-    }
-    offsets.extend(in_flight.into_iter().map(|call| call.wait().expect("it fits").base_offset));
-    assert!(busy > 0, "the limit was never met");
-    assert_eq!(offsets, (0..500).collect::<Vec<_>>());
-    let stored = poll_to_end(&client, PARTITION, 0, 1 << 20);
-    for (tag, stored) in (0..500).zip(&stored) {
-        assert!(stored[256..] == tagged_batch(tag, 1, 300)[256..], "batch {tag}");
-    }
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -112,7 +76,7 @@ fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
         next += u64::from(*message_count);
     }
     assert_eq!(acks.len() as u64, THREADS * BATCHES_PER_THREAD);
-    assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), next);
+    assert_eq!(client.watermarks(PARTITION).wait().expect("it is open").appended(), next);
     engine.close_blocking().expect("nothing is wrong");
 
     // Scan the segment files directly, without the engine.
@@ -155,7 +119,7 @@ fn readers_see_no_gap_while_producers_append() {
                     let mut before = None;
                     for tag in 0..300 {
                         let bytes = tagged_batch(producer << 32 | tag, 1 + tag as u32 % 3, 8_000);
-                        let appended = client.append_blocking(PARTITION, bytes, Ack::Appended);
+                        let appended = client.append(PARTITION, bytes, Ack::Appended).wait();
                         let offset = Some(appended.expect("it fits").base_offset);
                         assert!(offset > before, "a producer's own appends are in order");
                         before = offset;
@@ -171,8 +135,7 @@ fn readers_see_no_gap_while_producers_append() {
                     let last_round = done.load(Ordering::Acquire);
                     let poll =
                         if next == 0 { start } else { Poll::offset(next).max_bytes(100_000) };
-                    let records =
-                        client.poll_blocking(PARTITION, poll).expect("nothing is damaged");
+                    let records = client.poll(PARTITION, poll).wait().expect("nothing is damaged");
                     if records.is_empty() {
                         if last_round {
                             break;

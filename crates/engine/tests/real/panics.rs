@@ -66,13 +66,13 @@ fn a_panic_with_leases_held_and_io_in_flight_affects_only_its_task() {
     let (engine, client) = open_with_topic(&dir, 2, config);
     let append = |id, tag| {
         let bytes = tagged_batch(tag, 1, 60_000);
-        let appended = client.append_blocking(id, bytes.clone(), Ack::Written).expect("it fits");
+        let appended = client.append(id, bytes.clone(), Ack::Written).wait().expect("it fits");
         SentBatch { bytes, acknowledgement: appended }
     };
     let first: Vec<_> = (0..20).map(|tag| append(PARTITION, tag)).collect();
     append(OTHER_PARTITION, 0);
     for round in 1..=24 {
-        let held = client.poll_blocking(PARTITION, Poll::first()).expect("it is served");
+        let held = client.poll(PARTITION, Poll::first()).wait().expect("it is served");
         let ran = block_on(engine.run_on_shard(round as usize % 2, move |shard| async move {
             panic_with_io_in_flight(shard, round).await;
         }));

@@ -30,7 +30,8 @@ fn keep_directory_locked_forever(dir: &Path) -> ! {
     let (_engine, client) = open_with_topic(dir, 1, TopicConfig::default());
     for tag in 0..BATCHES_APPENDED_BY_CHILD {
         client
-            .append_blocking(PARTITION, tagged_batch(tag, 1, 5_000), Ack::Written)
+            .append(PARTITION, tagged_batch(tag, 1, 5_000), Ack::Written)
+            .wait()
             .expect("it fits");
     }
     eprintln!("holding");
@@ -79,7 +80,7 @@ fn a_second_process_cannot_open_the_data_directory_until_the_first_has_exited() 
 fn a_child_process_inherits_no_engine_descriptors() {
     let dir = fresh_dir("inherited");
     let (engine, client) = open_with_topic(&dir, 2, TopicConfig::default());
-    client.append_blocking(PARTITION, tagged_batch(1, 1, 5_000), Ack::Written).expect("it fits");
+    client.append(PARTITION, tagged_batch(1, 1, 5_000), Ack::Written).wait().expect("it fits");
     let mut command = Command::new("sh");
     command.args(["-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut program = KillOnDrop(command.spawn().expect("it can be started"));

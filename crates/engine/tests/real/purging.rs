@@ -34,7 +34,7 @@ fn append_until_stopped(client: &Client, round: &AtomicU64, should_stop: &Atomic
     let mut stored = 0;
     while !should_stop.load(Ordering::Relaxed) {
         let tag = round.load(Ordering::SeqCst);
-        match client.append_blocking(PARTITION, tagged_batch(tag, 1, 20_000), Ack::Written) {
+        match client.append(PARTITION, tagged_batch(tag, 1, 20_000), Ack::Written).wait() {
             Ok(_) => stored += 1,
             Err(AppendError::UnknownPartition(_) | AppendError::Storage(_)) => {}
             Err(error) => panic!("{error}"),
@@ -57,7 +57,7 @@ fn poll_and_verify_until_stopped(
     while !should_stop.load(Ordering::Relaxed) {
         let last_ended_round = round.load(Ordering::SeqCst).saturating_sub(1);
         let poll = Poll::offset(next).max_bytes(200_000).max_wait(wait);
-        let records = match client.poll_blocking(PARTITION, poll) {
+        let records = match client.poll(PARTITION, poll).wait() {
             Ok(records) => records,
             Err(error) if is_partition_gone(&error) => {
                 next = 0;
@@ -101,7 +101,7 @@ fn polls_never_return_batches_from_before_a_purge() {
             for _ in 0..sample_or_full_size(6, 20) {
                 let progress = || {
                     let appended =
-                        client.watermarks_blocking(PARTITION).map(|marks| marks.appended());
+                        client.watermarks(PARTITION).wait().map(|marks| marks.appended());
                     (appended.ok(), served.each_ref().map(|count| count.load(Ordering::Relaxed)))
                 };
                 until(
@@ -127,7 +127,7 @@ fn polls_never_return_batches_from_before_a_purge() {
         assert!(producer.join().expect("no panic") > 10);
         // The scope ends only if deleting the topic wakes the reader whose poll waits for an hour.
     });
-    assert!(client.poll_blocking(PARTITION, Poll::first()).is_err());
+    assert!(client.poll(PARTITION, Poll::first()).wait().is_err());
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -138,14 +138,14 @@ fn a_partition_with_a_damaged_manifest_can_be_purged_or_deleted() {
     for delete in [false, true] {
         let dir = fresh_dir(&format!("emptying_unreadable_{delete}"));
         let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-        client.append_blocking(PARTITION, tagged_batch(1, 1, 100), Ack::Durable).expect("it fits");
+        client.append(PARTITION, tagged_batch(1, 1, 100), Ack::Durable).wait().expect("it fits");
         engine.close_blocking().expect("nothing is wrong");
         fs::write(partition_dir(&dir, PARTITION).join("manifest"), [0xEE; 8192])
             .expect("it is there");
         let engine = builder(&dir, 1).open().expect("it is read without a mark");
         let client = engine.client();
         assert_eq!(
-            client.poll_blocking(PARTITION, Poll::first()).expect("it is served").messages(),
+            client.poll(PARTITION, Poll::first()).wait().expect("it is served").messages(),
             1
         );
         fs::write(partition_dir(&dir, PARTITION).join("manifest"), [0xEE; 8192])
@@ -156,7 +156,7 @@ fn a_partition_with_a_damaged_manifest_can_be_purged_or_deleted() {
         } else {
             client.catalog().purge_topic(0, 0).wait().expect("it is there");
         }
-        let records = client.poll_blocking(PARTITION, Poll::first()).expect("it is served");
+        let records = client.poll(PARTITION, Poll::first()).wait().expect("it is served");
         assert!(records.is_empty(), "{} messages came back", records.messages());
         engine.close_blocking().expect("nothing is wrong");
     }
@@ -171,7 +171,7 @@ fn stored_offsets_are_deleted_with_a_removed_partition() {
     let id = PartitionId { partition: 1, ..PARTITION };
     let catalog = client.catalog();
     let append =
-        |tag| client.append_blocking(id, tagged_batch(tag, 1, 9), Ack::Durable).expect("it fits");
+        |tag| client.append(id, tagged_batch(tag, 1, 9), Ack::Durable).wait().expect("it fits");
     for tag in 0..3 {
         append(tag);
     }
@@ -180,7 +180,7 @@ fn stored_offsets_are_deleted_with_a_removed_partition() {
     catalog.add_partitions(0, 0, 1).wait().expect("there is room");
     append(9);
     assert_eq!(client.offset(id, CONSUMER).wait().expect("it is known"), None);
-    let first = client.poll_blocking(id, Poll::next(CONSUMER)).expect("it is served");
+    let first = client.poll(id, Poll::next(CONSUMER)).wait().expect("it is served");
     assert_eq!((first.first_offset(), first.messages()), (Some(0), 1));
     drop(first);
     engine.close_blocking().expect("nothing is wrong");

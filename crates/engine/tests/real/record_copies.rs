@@ -11,7 +11,7 @@ use crate::support::{
 /// Returns the number of leases, the buffer bytes that they keep alive, and how often reply data
 /// was copied instead of leased.
 fn lease_count_leased_bytes_and_copy_count(client: &Client) -> (usize, usize, u64) {
-    let memory = client.totals_blocking().expect("it is open").memory[0];
+    let memory = client.totals().wait().expect("it is open").memory[0];
     (memory.leases, memory.lease_bytes, memory.copied)
 }
 
@@ -28,7 +28,7 @@ fn byte_len_message_count_and_offsets(records: &Records) -> (usize, u32, Option<
 /// Polls records and copies them. Checks that no lease remains after the original is dropped, and
 /// returns the copy.
 fn assert_copy_releases_leases(client: &Client, sent: &[u8]) -> Records {
-    let poll = || client.poll_blocking(PARTITION, Poll::first()).expect("nothing is damaged");
+    let poll = || client.poll(PARTITION, Poll::first()).wait().expect("nothing is damaged");
     let records = poll();
     let (leases, bytes, copied) = lease_count_leased_bytes_and_copy_count(client);
     assert!(leases > 0 && bytes >= records.len() && copied == 0, "{leases}, {bytes}, {copied}");
@@ -63,10 +63,11 @@ fn copying_records_releases_their_leases_and_keeps_the_bytes() {
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     for tag in 0..20 {
         client
-            .append_blocking(PARTITION, tagged_batch(tag, 3, 3_000), Ack::Written)
+            .append(PARTITION, tagged_batch(tag, 3, 3_000), Ack::Written)
+            .wait()
             .expect("it fits");
     }
-    let records = client.poll_blocking(PARTITION, Poll::first()).expect("nothing is damaged");
+    let records = client.poll(PARTITION, Poll::first()).wait().expect("nothing is damaged");
     let (sent, stored) = (concatenated_bytes(&records), verified_batches(&records));
     assert_eq!((stored.len(), stored.concat() == sent), (20, true));
     drop(records);
@@ -75,7 +76,7 @@ fn copying_records_releases_their_leases_and_keeps_the_bytes() {
 
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     let of_files = assert_copy_releases_leases(&client, &sent);
-    assert!(client.totals_blocking().expect("it is open").shards[0].counts.disk_reads > 0);
+    assert!(client.totals().wait().expect("it is open").shards[0].counts.disk_reads > 0);
     engine.close_blocking().expect("nothing is wrong");
     // The copies stay readable although closing the engine has freed the shard's buffers.
     assert!(concatenated_bytes(&of_memory) == sent && verified_batches(&of_memory) == stored);
@@ -90,7 +91,8 @@ fn polls_return_copies_while_the_lease_budget_is_exhausted() {
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     for tag in 0..20 {
         client
-            .append_blocking(PARTITION, tagged_batch(tag, 3, 3_000), Ack::Written)
+            .append(PARTITION, tagged_batch(tag, 3, 3_000), Ack::Written)
+            .wait()
             .expect("it fits");
     }
     engine.close_blocking().expect("nothing is wrong");
@@ -98,7 +100,7 @@ fn polls_return_copies_while_the_lease_budget_is_exhausted() {
     let engine = builder(&dir, 1).limits(few).open().expect("it was closed");
     let client = engine.client();
     let poll =
-        || client.poll_blocking(PARTITION, Poll::first().max_messages(3)).expect("it is served");
+        || client.poll(PARTITION, Poll::first().max_messages(3)).wait().expect("it is served");
     let mut kept = vec![poll()];
     let one = concatenated_bytes(&kept[0]);
     while lease_count_leased_bytes_and_copy_count(&client).2 == 0 {

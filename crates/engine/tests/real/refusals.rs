@@ -70,16 +70,17 @@ fn a_malformed_batch_is_refused_with_its_field_and_byte_position() {
         if !field.ends_with("checksum") && bytes.len() > 256 {
             recompute_checksums(&mut bytes);
         }
-        match client.append_blocking(PARTITION, bytes, Ack::Written) {
+        match client.append(PARTITION, bytes, Ack::Written).wait() {
             Err(AppendError::Refused(FormatError { at: found, field: named, .. }))
                 if named == field && found == at => {}
             other => wrong.push(format!("{what}: {field} at {at} expected, got {other:?}")),
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), 0);
+    assert_eq!(client.watermarks(PARTITION).wait().expect("it is open").appended(), 0);
     client
-        .append_blocking(PARTITION, tagged_batch(1, 3, 50), Ack::Written)
+        .append(PARTITION, tagged_batch(1, 3, 50), Ack::Written)
+        .wait()
         .expect("the engine lives on");
     assert_eq!(poll_to_end(&client, PARTITION, 0, 1 << 20).len(), 1);
     engine.close_blocking().expect("nothing is wrong");
@@ -93,11 +94,12 @@ fn a_batch_over_64_mib_is_refused_before_its_frames_are_parsed() {
     let length = bytes.len() as u64;
     bytes[32..40].copy_from_slice(&length.to_le_bytes());
     bytes[48] = 1;
-    let error = client.append_blocking(PARTITION, bytes, Ack::Written).expect_err("it is too long");
+    let error = client.append(PARTITION, bytes, Ack::Written).wait().expect_err("it is too long");
     let text = error.to_string();
     assert!(text.contains("batch_length") && text.contains("67108864"), "{text}");
     client
-        .append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written)
+        .append(PARTITION, tagged_batch(1, 1, 1), Ack::Written)
+        .wait()
         .expect("the engine lives on");
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -113,17 +115,17 @@ fn errors_for_unknown_partitions_name_the_partition() {
         PartitionId::new(1, 0, 0),
         PartitionId::new(u32::MAX, u32::MAX, u32::MAX),
     ] {
-        let error =
-            client.append_blocking(unknown, tagged_batch(1, 1, 1), Ack::Written).unwrap_err();
+        let error = client.append(unknown, tagged_batch(1, 1, 1), Ack::Written).wait().unwrap_err();
         assert!(matches!(error, AppendError::UnknownPartition(id) if id == unknown), "{error}");
         assert!(error.to_string().contains(&unknown.to_string()), "{error}");
-        let error = client.poll_blocking(unknown, Poll::first()).unwrap_err();
+        let error = client.poll(unknown, Poll::first()).wait().unwrap_err();
         assert!(matches!(error, PollError::UnknownPartition(id) if id == unknown), "{error}");
-        let error = client.flush_blocking(unknown, Ack::Durable).unwrap_err();
+        let error = client.flush(unknown, Ack::Durable).wait().unwrap_err();
         assert!(matches!(error, AppendError::UnknownPartition(id) if id == unknown), "{error}");
     }
     client
-        .append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written)
+        .append(PARTITION, tagged_batch(1, 1, 1), Ack::Written)
+        .wait()
         .expect("the engine lives on");
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -25,7 +25,7 @@ use crate::support::{
 /// The batch is too large for the journal, so it goes to its segment.
 fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64) -> SentBatch {
     let bytes = tagged_batch(tag, 1, 66_000);
-    let appended = client.append_blocking(id, bytes.clone(), Ack::Durable).expect("it fits");
+    let appended = client.append(id, bytes.clone(), Ack::Durable).wait().expect("it fits");
     SentBatch { bytes, acknowledgement: appended }
 }
 
@@ -54,7 +54,7 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
         fs::remove_file(file).expect("it is there");
     }
 
-    let poll = |offset| client.poll_blocking(PARTITION, Poll::offset(offset).max_bytes(1));
+    let poll = |offset| client.poll(PARTITION, Poll::offset(offset).max_bytes(1)).wait();
     let (mut served, mut refused) = (0, 0);
     for offset in (0..100).rev().chain(0..100) {
         match poll(offset) {
@@ -83,7 +83,7 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     // resume.
     let engine = open();
     let client = engine.client();
-    let error = client.poll_blocking(PARTITION, Poll::offset(gone)).expect_err("it is not there");
+    let error = client.poll(PARTITION, Poll::offset(gone)).wait().expect_err("it is not there");
     let PollError::Storage(storage::PollError::Corrupt { resume_offset, .. }) = error else {
         panic!("{error}")
     };
@@ -95,12 +95,11 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     );
     // Deleting segments works across the gap.
     client.delete_segments(PARTITION, 2).wait().expect("nothing is wrong");
-    let first =
-        client.poll_blocking(PARTITION, Poll::first()).expect("it is served").first_offset();
+    let first = client.poll(PARTITION, Poll::first()).wait().expect("it is served").first_offset();
     assert!(first >= Some(resume_at), "{first:?}");
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
-    assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), 140);
+    assert_eq!(client.watermarks(PARTITION).wait().expect("it is open").appended(), 140);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -131,7 +130,7 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
             panic!("{:?}", engine.opened());
         };
         assert!(*id == PARTITION && why.to_string().contains("manifest"), "{why}");
-        let refused = client.append_blocking(PARTITION, tagged_batch(1, 1, 10), Ack::Written);
+        let refused = client.append(PARTITION, tagged_batch(1, 1, 10), Ack::Written).wait();
         assert!(matches!(refused, Err(AppendError::PartitionFailed(_))), "{refused:?}");
         assert_eq!(
             client.catalog().partition(0, 0, 0),
@@ -171,7 +170,7 @@ fn a_poll_by_timestamp_reports_the_first_of_two_emptied_segments_as_corrupt() {
     file_names(&files, ".log")[..2].iter().for_each(|log| fs::write(files.join(log), []).unwrap());
     let engine = builder(&dir, 1).open().unwrap();
     let poll = Poll::timestamp(sent[0].acknowledgement.base_timestamp);
-    let error = engine.client().poll_blocking(PARTITION, poll).map(drop).unwrap_err();
+    let error = engine.client().poll(PARTITION, poll).wait().map(drop).unwrap_err();
     let is_first =
         matches!(error, PollError::Storage(storage::PollError::Corrupt { segment: 0, .. }));
     assert!(is_first, "{error}");
@@ -186,7 +185,7 @@ fn first_segment_path(dir: &Path, id: PartitionId) -> PathBuf {
 /// Waits until exactly the `expected` partitions of a single shard report removed files.
 fn wait_until_partitions_report_removed_files(client: &Client, expected: &[PartitionId]) {
     let removed = || {
-        let all = client.stats_blocking().unwrap().shards.remove(0).partitions.into_iter();
+        let all = client.stats().wait().unwrap().shards.remove(0).partitions.into_iter();
         Vec::from_iter(all.filter(|it| it.1.condition == Condition::FilesRemoved).map(|it| it.0))
     };
     until("the partitions with removed files", removed, |ids| ids == expected);
@@ -220,11 +219,7 @@ fn only_partitions_whose_active_segment_is_gone_refuse_appends() {
     fs::rename(partition_dir(&dir, nth_partition(2)), dir.with_file_name("away")).unwrap();
     wait_until_partitions_report_removed_files(&client, &first_partitions(3));
     for id in first_partitions(3) {
-        assert_files_removed_error(client.append_blocking(
-            id,
-            tagged_batch(0, 1, 1),
-            Ack::Appended,
-        ));
+        assert_files_removed_error(client.append(id, tagged_batch(0, 1, 1), Ack::Appended).wait());
     }
     assert_files_removed_error(client.backup(dir.with_file_name("backup")).wait());
     append_tagged_batch(&client, nth_partition(3), 0);
@@ -254,7 +249,7 @@ fn a_segment_roll_is_refused_if_the_active_segment_file_was_removed() {
     let (_engine, client) = open_with_topic(&dir, 1, small_segments_config());
     fs::remove_file(first_segment_path(&dir, PARTITION)).unwrap();
     let send = |tag| {
-        client.append_blocking(PARTITION, tagged_batch(tag, 1, 600_000), Ack::Written).map(drop)
+        client.append(PARTITION, tagged_batch(tag, 1, 600_000), Ack::Written).wait().map(drop)
     };
     assert_files_removed_error((0..3).try_for_each(send));
     assert!(file_names(&partition_dir(&dir, PARTITION), ".log").is_empty());
@@ -271,11 +266,9 @@ fn an_idle_partition_does_not_append_to_a_replaced_segment() {
         || fs::File::open(first_segment_path(&dir, PARTITION)).unwrap().try_lock().is_ok();
     until("a parked segment", is_unlocked, |it| *it);
     replace_with_copy(&first_segment_path(&dir, PARTITION));
-    assert_files_removed_error(client.append_blocking(
-        PARTITION,
-        tagged_batch(1, 1, 1),
-        Ack::Durable,
-    ));
+    assert_files_removed_error(
+        client.append(PARTITION, tagged_batch(1, 1, 1), Ack::Durable).wait(),
+    );
 }
 
 #[test]
@@ -285,11 +278,9 @@ fn journaled_batches_reach_their_segments_even_if_the_journal_file_is_removed() 
     ledger.append_and_record(&client, &first_partitions(2), 3, 100);
     fs::remove_file(dir.join("journal/0.journal")).unwrap();
     wait_until_partitions_report_removed_files(&client, &first_partitions(2));
-    assert_files_removed_error(client.append_blocking(
-        PARTITION,
-        tagged_batch(0, 1, 1),
-        Ack::Durable,
-    ));
+    assert_files_removed_error(
+        client.append(PARTITION, tagged_batch(0, 1, 1), Ack::Durable).wait(),
+    );
     until(
         "a drain",
         || sum_journal_statistic(&client, |stats| stats.backlog_bytes),
@@ -317,14 +308,14 @@ fn reopening_a_partition_does_not_replace_a_removed_log_with_an_empty_one() {
     client.catalog().create_stream("barrier").wait().unwrap();
     let limit = getrlimit(Resource::Fsize);
     setrlimit(Resource::Fsize, Rlimit { current: Some(16 << 10), ..limit }).unwrap();
-    client.append_blocking(PARTITION, tagged_batch(1, 1, 60_000), Ack::Durable).unwrap_err();
+    client.append(PARTITION, tagged_batch(1, 1, 60_000), Ack::Durable).wait().unwrap_err();
     setrlimit(Resource::Fsize, limit).unwrap();
 
     fs::rename(partition_dir(&data, PARTITION), &away).unwrap();
-    assert_files_removed_error(client.reopen_partition_blocking(PARTITION));
+    assert_files_removed_error(client.reopen_partition(PARTITION).wait());
     assert!(!partition_dir(&data, PARTITION).exists());
     fs::rename(&away, partition_dir(&data, PARTITION)).unwrap();
-    client.reopen_partition_blocking(PARTITION).unwrap();
+    client.reopen_partition(PARTITION).wait().unwrap();
     // The append that failed may have been stored too.
     assert!(append_tagged_batch(&client, PARTITION, 2).acknowledgement.base_offset > 0);
     assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20)[..1]);

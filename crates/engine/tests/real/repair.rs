@@ -22,7 +22,7 @@ use crate::support::{
 
 fn append_and_read_back(client: &Client) -> Vec<Vec<u8>> {
     for tag in 0..30 {
-        client.append_blocking(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).unwrap();
+        client.append(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).wait().unwrap();
     }
     poll_to_end(client, PARTITION, 0, 1 << 20)
 }
@@ -32,7 +32,7 @@ fn wait_for_scrub_status(
     client: &Client,
     is_reached: impl Fn(&ScrubStatus) -> bool,
 ) -> ScrubStatus {
-    until("the scrubber's progress", || client.stats_blocking().unwrap().scrub.unwrap(), is_reached)
+    until("the scrubber's progress", || client.stats().wait().unwrap().scrub.unwrap(), is_reached)
 }
 
 #[test]
@@ -67,7 +67,8 @@ fn two_logs_repair_each_other_and_fail_where_both_are_damaged() {
         assert!(fs::read(path(copy, 0)).unwrap() == sound);
         assert!(
             client
-                .poll_blocking(PARTITION, Poll::offset(8))
+                .poll(PARTITION, Poll::offset(8))
+                .wait()
                 .unwrap_err()
                 .to_string()
                 .contains("damaged")
@@ -80,7 +81,7 @@ fn a_due_scrub_starts_by_itself_and_resumes_after_a_restart() {
     let dir = fresh_dir("scrub-resumes");
     let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     let bytes = append_and_read_back(&client).concat().len() as u64;
-    assert_eq!(client.stats_blocking().unwrap().scrub, None);
+    assert_eq!(client.stats().wait().unwrap().scrub, None);
     let mut options = ScrubOptions::default();
     (options.every, options.bytes_per_second) = (Some(Duration::from_millis(1)), 1 << 20);
     let scrubber = Scrubber::start(&client, options).unwrap();
@@ -116,7 +117,7 @@ fn scrubs_and_loss_scans_report_no_damage_for_a_topic_deleted_or_purged_meanwhil
     for (purges, scrubs) in [(true, false), (true, true), (false, false), (false, true)] {
         let dir = fresh_dir(&format!("check-deleted-{purges}-{scrubs}"));
         let (_engine, client) = open_with_topic(&dir, 1, small_segments_config());
-        client.append_blocking(PARTITION, tagged_batch(0, 1, 300_000), Ack::Durable).unwrap();
+        client.append(PARTITION, tagged_batch(0, 1, 300_000), Ack::Durable).wait().unwrap();
         let path = partition_dir(&dir, PARTITION).join(segment_file_name(0));
         File::options().write(true).open(path).unwrap().write_all_at(b"damage", 1_000).unwrap();
         let ((reads, read), catalog) = (mpsc::channel(), client.catalog());

@@ -52,7 +52,7 @@ fn the_mirror_example_writes_identical_segment_files_and_repeats_the_sources_tri
     assert!(segment_files(&source) == segment_files(&copy));
     let (engine, client) = reopen_and_assert_clean_shutdown(&source, 1);
     for tag in 0..12 {
-        client.append_blocking(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).unwrap();
+        client.append(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).wait().unwrap();
     }
     let start = client.trim_to(PARTITION, 110).wait().unwrap().start;
     assert!((101..=110).contains(&start), "{start}");
@@ -95,13 +95,13 @@ fn requests_keep_their_order_across_a_truncation() {
 fn an_engine_that_is_not_a_replica_refuses_to_truncate_visible_messages() {
     let (_engine, client) = open_with_topic(&fresh_dir("ordinary_cut"), 1, small_segments_config());
     for tag in 0..2 {
-        client.append_blocking(PARTITION, tagged_batch(tag, 1, 10), Ack::Written).unwrap();
+        client.append(PARTITION, tagged_batch(tag, 1, 10), Ack::Written).wait().unwrap();
     }
     let log = client.log(PARTITION);
     for refused in [log.truncate_to(1), log.reset_to(1)] {
         assert!(refused.wait().unwrap_err().to_string().contains("below the visible end, 2"));
     }
     assert_eq!(log.reset_to(50).wait().unwrap().start, 50);
-    let appended = client.append_blocking(PARTITION, tagged_batch(2, 1, 10), Ack::Written).unwrap();
+    let appended = client.append(PARTITION, tagged_batch(2, 1, 10), Ack::Written).wait().unwrap();
     assert_eq!(appended.base_offset, 50);
 }

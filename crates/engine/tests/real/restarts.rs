@@ -28,7 +28,7 @@ fn now_us() -> u64 {
 
 fn append_tagged_batch(client: &corelog::Client, tag: u64) -> SentBatch {
     let bytes = tagged_batch(tag, 2, 3_000);
-    let appended = client.append_blocking(PARTITION, bytes.clone(), Ack::Written).expect("it fits");
+    let appended = client.append(PARTITION, bytes.clone(), Ack::Written).wait().expect("it fits");
     SentBatch { bytes, acknowledgement: appended }
 }
 
@@ -43,7 +43,7 @@ fn dropping_an_engine_without_closing_it_loses_no_written_batch() {
         };
         sent.extend((0..50).map(|tag| append_tagged_batch(&client, tag)));
         drop(engine);
-        let gone = client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written);
+        let gone = client.append(PARTITION, tagged_batch(1, 1, 1), Ack::Written).wait();
         assert!(matches!(gone, Err(AppendError::Closed)), "{gone:?}");
     }
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 2);
@@ -56,17 +56,17 @@ fn clients_of_a_closed_engine_get_a_closed_error() {
     let dir = fresh_dir("told_closed");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     append_tagged_batch(&client, 1);
-    let records = client.poll_blocking(PARTITION, Poll::first()).expect("it is there");
+    let records = client.poll(PARTITION, Poll::first()).wait().expect("it is there");
     block_on(engine.close()).expect("nothing is wrong, and the records may stay out");
     assert_eq!(records.messages(), 2);
     assert_eq!(crate::support::verified_batches(&records).len(), 1, "and can be read for ever");
-    let append = client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written);
+    let append = client.append(PARTITION, tagged_batch(1, 1, 1), Ack::Written).wait();
     assert!(matches!(append, Err(AppendError::Closed)), "{append:?}");
-    let poll = client.poll_blocking(PARTITION, Poll::first());
+    let poll = client.poll(PARTITION, Poll::first()).wait();
     assert!(matches!(poll, Err(PollError::Closed)), "{poll:?}");
     let create = client.catalog().create_stream("late").wait();
     assert!(matches!(create, Err(ChangeError::Closed)), "{create:?}");
-    assert!(matches!(client.stats_blocking(), Err(ControlError::Unavailable(_))));
+    assert!(matches!(client.stats().wait(), Err(ControlError::Unavailable(_))));
 }
 
 #[test]
@@ -82,10 +82,7 @@ fn appends_in_flight_during_a_close_are_stored_or_refused() {
     let refused = results.iter().skip(stored).all(|a| matches!(a, Err(AppendError::Closed)));
     assert!(refused, "a prefix is stored, the rest refused");
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
-    assert_eq!(
-        client.watermarks_blocking(PARTITION).expect("it is open").appended(),
-        stored as u64
-    );
+    assert_eq!(client.watermarks(PARTITION).wait().expect("it is open").appended(), stored as u64);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -151,7 +148,8 @@ fn the_engine_opens_and_serves_intact_data_despite_damaged_partitions() {
     for partition in 0..4 {
         for tag in 0..20 {
             client
-                .append_blocking(id(partition), tagged_batch(tag, 1, 5_000), Ack::Written)
+                .append(id(partition), tagged_batch(tag, 1, 5_000), Ack::Written)
+                .wait()
                 .expect("fits");
         }
     }
@@ -184,15 +182,15 @@ fn the_engine_opens_and_serves_intact_data_despite_damaged_partitions() {
 
     let client = engine.client();
     assert_eq!(poll_to_end(&client, id(0), 0, 1 << 20).len(), 20);
-    client.append_blocking(id(0), tagged_batch(1, 1, 10), Ack::Written).expect("it is whole");
-    let records = client.poll_blocking(id(1), Poll::first()).expect("up to the damage");
+    client.append(id(0), tagged_batch(1, 1, 10), Ack::Written).wait().expect("it is whole");
+    let records = client.poll(id(1), Poll::first()).wait().expect("up to the damage");
     assert!(records.messages() > 5 && records.messages() < 20, "{records:?}");
-    let damaged = client.poll_blocking(id(1), Poll::offset(records.next_offset()));
+    let damaged = client.poll(id(1), Poll::offset(records.next_offset())).wait();
     assert!(matches!(damaged, Err(PollError::Storage(_))), "{damaged:?}");
-    let refused = client.append_blocking(id(2), tagged_batch(1, 1, 10), Ack::Written);
+    let refused = client.append(id(2), tagged_batch(1, 1, 10), Ack::Written).wait();
     assert!(matches!(refused, Err(AppendError::PartitionFailed(_))), "{refused:?}");
     let next =
-        client.append_blocking(id(3), tagged_batch(1, 1, 10), Ack::Written).expect("it goes on");
+        client.append(id(3), tagged_batch(1, 1, 10), Ack::Written).wait().expect("it goes on");
     assert_eq!(next.base_offset, 20, "after the lost offsets");
     engine.close_blocking().expect("what is open closes in order");
 }
@@ -216,7 +214,7 @@ fn a_directory_of_an_earlier_incarnation_is_neither_served_nor_changed() {
     fs::rename(&earlier, &streams).expect("it is closed");
     let engine = builder(&dir, 1).open().expect("one partition never stops the engine");
     assert!(matches!(&engine.opened().not_clean[..], [(PARTITION, Err(_))]));
-    engine.client().watermarks_blocking(PARTITION).expect_err("it is not served");
+    engine.client().watermarks(PARTITION).wait().expect_err("it is not served");
     engine.close_blocking().expect("nothing is wrong");
     let log = fs::read(partition_dir(&dir, PARTITION).join("00000000000000000000.log"));
     assert!(log.expect("it stays")[256..] == tagged_batch(1, 2, 3_000)[256..]);
@@ -251,7 +249,7 @@ fn partitions_with_swapped_directories_or_manifests_fail_to_open_and_stay_unchan
         assert!(!dir.join("trash").exists(), "nothing was moved");
         swap();
         let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
-        assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), 2);
+        assert_eq!(client.watermarks(PARTITION).wait().expect("it is open").appended(), 2);
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -270,7 +268,7 @@ fn a_missing_catalog_is_reported_and_not_recreated() {
     assert!(!catalog.exists());
     fs::rename(&copy, &catalog).expect("it is there");
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
-    assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), 2);
+    assert_eq!(client.watermarks(PARTITION).wait().expect("it is open").appended(), 2);
     engine.close_blocking().expect("nothing is wrong");
 }
 

@@ -20,7 +20,7 @@ fn all_runtimes_can_open_the_same_directory_in_turn() {
         assert_eq!(engine.opened().runtime, runtime);
         assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
         let client = engine.client();
-        assert_eq!(client.stats_blocking().expect("it is open").runtime, runtime);
+        assert_eq!(client.stats().wait().expect("it is open").runtime, runtime);
         if turn == 0 {
             // Small segments, so that every runtime rolls some.
             let config = TopicConfig {
@@ -37,7 +37,7 @@ fn all_runtimes_can_open_the_same_directory_in_turn() {
                 let bytes =
                     tagged_batch(turn * 1_000 + number, 1 + number as u32 % 5, 100 << (number % 9));
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][number as usize % 3];
-                let appended = client.append_blocking(*id, bytes.clone(), ack).expect("it fits");
+                let appended = client.append(*id, bytes.clone(), ack).wait().expect("it fits");
                 sent.push(SentBatch { bytes, acknowledgement: appended });
             }
             // This reads both from the tail buffer and from files.

@@ -32,7 +32,7 @@ fn sends_keep_their_order_whichever_in_flight_limit_is_reached() {
                     .producer(PartitionId { partition, ..PARTITION });
                 scope.spawn(move || {
                     let send =
-                        |_| producer.send_blocking(tagged_batch(0, 1, 9), Ack::Written).unwrap();
+                        |_| producer.send(tagged_batch(0, 1, 9), Ack::Written).wait().unwrap();
                     for (offset, call) in (0..).zip([(); 100].map(send)) {
                         assert_eq!(call.wait().unwrap().base_offset, offset);
                     }
@@ -78,7 +78,7 @@ fn a_send_future_that_is_not_polled_does_not_block_another_client() {
     });
     let (first, parked) = block_on(started).unwrap();
     first.wait().unwrap();
-    let call = other.send_blocking(tagged_batch(0, 1, 9), Ack::Written).unwrap();
+    let call = other.send(tagged_batch(0, 1, 9), Ack::Written).wait().unwrap();
     assert_eq!(call.wait().unwrap().base_offset, 1);
     assert_eq!(block_on(parked).unwrap().base_offset, 2);
 }
@@ -87,10 +87,7 @@ fn a_send_future_that_is_not_polled_does_not_block_another_client() {
 fn a_send_fails_for_an_invalid_batch_and_when_the_engine_closes() {
     let engine = open_engine("send_closed", Limits { appends_in_flight: 1, ..small_limits() });
     let mut producer = engine.client().producer(PARTITION);
-    assert!(matches!(
-        producer.send_blocking(vec![1; 9], Ack::Written),
-        Err(AppendError::Refused(_))
-    ));
+    assert!(matches!(producer.send(vec![1; 9], Ack::Written).wait(), Err(AppendError::Refused(_))));
     let sending = async move {
         loop {
             if let Err(error) = producer.send(tagged_batch(0, 1, 9), Ack::Durable).await {
@@ -99,7 +96,7 @@ fn a_send_fails_for_an_invalid_batch_and_when_the_engine_closes() {
         }
     };
     let sender = thread::spawn(|| block_on(sending));
-    engine.client().flush_blocking(PARTITION, Ack::Durable).unwrap();
+    engine.client().flush(PARTITION, Ack::Durable).wait().unwrap();
     drop(engine);
     assert!(matches!(sender.join().unwrap(), AppendError::Closed));
 }

@@ -54,7 +54,7 @@ fn partitions_are_independent_and_any_number_of_shards_opens_them() {
     let mut all = SentBatchesByPartition::new();
     append_to_all(&client, &ids, &mut all);
     assert_all_stored(&client, &all);
-    let stats = client.stats_blocking().expect("it is open");
+    let stats = client.stats().wait().expect("it is open");
     let owned: Vec<_> = stats.shards.iter().map(|shard| shard.partitions.len()).collect();
     assert_eq!(owned.iter().sum::<usize>(), 45);
     assert!(owned.iter().all(|count| *count >= 13), "they spread: {owned:?}");

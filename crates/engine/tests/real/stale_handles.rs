@@ -1,5 +1,6 @@
 //! Handles of a deleted topic never reach the topic that reuses its id.
 
+use corelog::calls::Call;
 use corelog::error::{AppendError, PollError};
 use corelog::{Ack, PartitionId, Poll, TopicConfig};
 
@@ -13,26 +14,31 @@ fn a_producer_survives_a_purge_and_fails_after_a_deletion() {
     let (mut producer, pinned) = (client.producer(PARTITION), client.pinned());
     let mut early = client.producer(PartitionId::new(0, 1, 0));
     client.catalog().purge_topic(0, 0).wait().unwrap();
-    producer.append(tagged_batch(1, 1, 1), Ack::Written).wait().unwrap();
+    producer.send(tagged_batch(1, 1, 1), Ack::Written).wait().and_then(Call::wait).unwrap();
     client.catalog().delete_topic(0, 0).wait().unwrap();
     create_topic(&client, TopicConfig::default());
     create_topic(&client, TopicConfig::default());
-    let refused = producer.append(tagged_batch(2, 1, 1), Ack::Written).wait();
+    let refused = producer.send(tagged_batch(2, 1, 1), Ack::Written).wait().and_then(Call::wait);
     assert!(matches!(refused, Err(AppendError::UnknownPartition(PARTITION))), "{refused:?}");
     assert!(matches!(
-        pinned.poll_blocking(PARTITION, Poll::first()),
+        pinned.poll(PARTITION, Poll::first()).wait(),
         Err(PollError::UnknownPartition(PARTITION))
     ));
     assert_eq!(
         client
             .producer(PARTITION)
-            .append(tagged_batch(3, 1, 1), Ack::Written)
+            .send(tagged_batch(3, 1, 1), Ack::Written)
             .wait()
+            .and_then(Call::wait)
             .unwrap()
             .base_offset,
         0
     );
-    early.append(tagged_batch(4, 1, 1), Ack::Written).wait().expect("its id was never deleted");
+    early
+        .send(tagged_batch(4, 1, 1), Ack::Written)
+        .wait()
+        .and_then(Call::wait)
+        .expect("its id was never deleted");
 }
 
 #[test]

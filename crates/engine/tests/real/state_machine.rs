@@ -54,7 +54,7 @@ fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
     replicate_catalog_change(&both, |catalog| catalog.add_partitions(0, 0, 2));
     assert_eq!(follower.catalog().progress(), progress + 2);
     replicate_catalog_change(&both, |catalog| catalog.create_group(0, 0, "g"));
-    follower.append_blocking(PARTITION, tagged_batch(0, 1, 10), Ack::Written).unwrap();
+    follower.append(PARTITION, tagged_batch(0, 1, 10), Ack::Written).wait().unwrap();
     follower
         .store_offset(PARTITION, corelog::consumers::ConsumerKey::group(0), 0, Ack::Appended)
         .wait()
@@ -65,7 +65,8 @@ fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
     replicate_catalog_change(&both, |catalog| catalog.purge_topic(0, 0));
     assert_eq!(
         follower
-            .append_blocking(PARTITION, tagged_batch(0, 1, 10), Ack::Written)
+            .append(PARTITION, tagged_batch(0, 1, 10), Ack::Written)
+            .wait()
             .unwrap()
             .base_offset,
         0
@@ -121,7 +122,7 @@ fn a_catalog_import_keeps_partition_data_even_if_stream_names_were_swapped() {
     follower.catalog().import(catalog.export()).wait().unwrap();
     let ids = [PARTITION, corelog::PartitionId::new(1, 0, 0)];
     for id in ids {
-        follower.append_blocking(id, tagged_batch(0, 1, 10), Ack::Written).unwrap();
+        follower.append(id, tagged_batch(0, 1, 10), Ack::Written).wait().unwrap();
     }
     for (stream, name) in [(0, "c"), (1, "a"), (0, "b")] {
         catalog.rename_stream(stream, name).wait().unwrap();
@@ -173,5 +174,5 @@ fn in_state_machine_mode_enforce_fsync_does_not_sync_appends() {
     stamp(&mut bytes, PARTITION, 0, 1).unwrap();
     client.log(PARTITION).append_stamped(bytes, Ack::Appended).wait().unwrap();
     assert_eq!(client.log(PARTITION).set_visible(1).wait().unwrap().visible, 1);
-    assert_eq!(client.watermarks_blocking(PARTITION).unwrap().durable(), 0);
+    assert_eq!(client.watermarks(PARTITION).wait().unwrap().durable(), 0);
 }

@@ -11,7 +11,7 @@ use crate::support::{
 };
 
 fn stats(client: &Client) -> EngineStats {
-    client.stats_blocking().expect("it is open")
+    client.stats().wait().expect("it is open")
 }
 
 /// Keeps this thread below 50,000 requests per second. Above that rate only a sample of requests is
@@ -21,7 +21,7 @@ fn sleep_so_every_request_is_timed() {
 }
 
 fn first_shard_counters(client: &Client) -> Counts {
-    client.totals_blocking().expect("it is open").shards[0].counts
+    client.totals().wait().expect("it is open").shards[0].counts
 }
 
 #[test]
@@ -33,11 +33,11 @@ fn at_a_low_request_rate_every_append_and_poll_is_counted_and_has_its_latency_re
     for tag in 0..7 {
         let batch = tagged_batch(tag, 3, 1000);
         bytes += batch.len() as u64;
-        client.append_blocking(PARTITION, batch, Ack::Durable).expect("it fits");
+        client.append(PARTITION, batch, Ack::Durable).wait().expect("it fits");
         sleep_so_every_request_is_timed();
     }
-    assert!(client.append_blocking(PARTITION, vec![0; 300], Ack::Written).is_err());
-    let records = client.poll_blocking(PARTITION, Poll::first()).expect("it is there");
+    assert!(client.append(PARTITION, vec![0; 300], Ack::Written).wait().is_err());
+    let records = client.poll(PARTITION, Poll::first()).wait().expect("it is there");
     let after = stats(&client);
 
     let (shard, (id, partition)) = (&after.shards[0], &after.shards[0].partitions[0]);
@@ -93,7 +93,7 @@ fn append_latency_is_recorded_by_acknowledgement_level() {
     for (tag, ack) in [(0, Ack::Appended), (1, Ack::Written), (2, Ack::Durable)] {
         let before = timed();
         sleep_so_every_request_is_timed();
-        client.append_blocking(PARTITION, tagged_batch(tag, 1, 10), ack).expect("it fits");
+        client.append(PARTITION, tagged_batch(tag, 1, 10), ack).wait().expect("it fits");
         let mut wanted = before;
         wanted[tag as usize] += 1;
         assert_eq!(timed(), wanted, "{ack:?}");
@@ -107,17 +107,18 @@ fn sealed_and_deleted_segments_and_file_reads_are_counted() {
     let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     for tag in 0..5 {
         client
-            .append_blocking(PARTITION, tagged_batch(tag, 1, 600_000), Ack::Written)
+            .append(PARTITION, tagged_batch(tag, 1, 600_000), Ack::Written)
+            .wait()
             .expect("it fits");
     }
-    client.flush_blocking(PARTITION, Ack::Durable).expect("nothing is wrong");
+    client.flush(PARTITION, Ack::Durable).wait().expect("nothing is wrong");
     assert_eq!(first_shard_counters(&client).sealed_segments, 2);
     engine.close_blocking().expect("nothing is wrong");
 
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert_eq!(first_shard_counters(&client), Counts::default(), "counters start at 0");
     let records =
-        client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is there");
+        client.poll(PARTITION, Poll::first().max_messages(1)).wait().expect("it is there");
     assert_eq!(records.messages(), 1);
     drop(records);
     let now = stats(&client);
@@ -143,7 +144,7 @@ fn shard_totals_include_purged_and_deleted_partitions() {
         let batch = tagged_batch(u64::from(partition), 2, 100);
         bytes += batch.len() as u64;
         let id = PartitionId::new(0, 1, partition);
-        client.append_blocking(id, batch, Ack::Written).expect("it fits");
+        client.append(id, batch, Ack::Written).wait().expect("it fits");
     }
     let all = stats(&client);
     assert_eq!(all.shards[0].partitions.len(), 71);
@@ -153,7 +154,8 @@ fn shard_totals_include_purged_and_deleted_partitions() {
 
     client.catalog().purge_topic(0, 1).wait().expect("it is there");
     client
-        .append_blocking(PartitionId::new(0, 1, 3), tagged_batch(1, 2, 100), Ack::Written)
+        .append(PartitionId::new(0, 1, 3), tagged_batch(1, 2, 100), Ack::Written)
+        .wait()
         .expect("fits");
     client.catalog().delete_topic(0, 1).wait().expect("it is there");
     let left = stats(&client);
@@ -172,10 +174,10 @@ fn requests_refused_for_lack_of_capacity_are_counted() {
     let before = stats(&client).latencies[0][Timed::PollMemory].count();
     let long_poll = Poll::first().max_wait(Duration::from_secs(60));
     let waits = client.poll(PARTITION, long_poll);
-    assert!(client.poll_blocking(PARTITION, long_poll).is_err());
+    assert!(client.poll(PARTITION, long_poll).wait().is_err());
     let now = stats(&client);
     assert_eq!((now.shards[0].refused, now.shards[0].polls_in_flight), (1, 1));
-    client.append_blocking(PARTITION, tagged_batch(1, 1, 10), Ack::Written).expect("it fits");
+    client.append(PARTITION, tagged_batch(1, 1, 10), Ack::Written).wait().expect("it fits");
     assert_eq!(waits.wait().expect("there is a message").messages(), 1);
     let timed = stats(&client).latencies[0][Timed::PollMemory].count();
     assert_eq!(timed, before, "it waited");

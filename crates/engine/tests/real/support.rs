@@ -165,7 +165,7 @@ pub(crate) fn poll_to_end(
 ) -> Vec<Vec<u8>> {
     let (mut stored, mut next) = (Vec::new(), offset);
     loop {
-        let records = client.poll_blocking(id, Poll::offset(next).max_bytes(max_bytes_per_poll));
+        let records = client.poll(id, Poll::offset(next).max_bytes(max_bytes_per_poll)).wait();
         let records = records.expect("what was appended can be polled");
         if records.is_empty() {
             return stored;
@@ -254,7 +254,7 @@ pub(crate) fn wait_until_idle(client: &Client, expected_panics: u64) -> EngineSt
         Err(ControlError::Unavailable(Unavailable::Busy)) => false,
         Err(error) => panic!("the shards live: {error}"),
     };
-    until("idle shards", || client.stats_blocking(), is_idle).expect("it was accepted")
+    until("idle shards", || client.stats().wait(), is_idle).expect("it was accepted")
 }
 
 /// Waits until a retention pass of the only shard has finished with every topic of stream 0.
@@ -269,13 +269,13 @@ pub(crate) fn wait_for_retention_pass(client: &Client) {
     let (message_expiry, max_topic_size) = (Some(Duration::from_secs(3_600)), Some(1 << 20));
     create_topic(client, TopicConfig { message_expiry, max_topic_size, ..small_segments_config() });
     let append =
-        |len| client.append_blocking(last, tagged_batch(0, 1, len), Ack::Written).expect("it fits");
+        |len| client.append(last, tagged_batch(0, 1, len), Ack::Written).wait().expect("it fits");
     append(10);
     let reader = ConsumerKey::consumer(corelog::format::Identifier::Numeric(1));
     client.store_offset(last, reader, 0, Ack::Appended).wait().expect("it is there");
     (0..3).for_each(|_| _ = append(1 << 20));
     let stats = || {
-        let partitions = client.stats_blocking().expect("it is open").shards.remove(0).partitions;
+        let partitions = client.stats().wait().expect("it is open").shards.remove(0).partitions;
         partitions.into_iter().find(|(id, _)| *id == last).expect("it is on the only shard").1
     };
     until("a retention pass", stats, |stats| stats.retention_hold.is_some());

@@ -28,13 +28,14 @@ fn open_with_five_messages(name: &str) -> (Engine, Client) {
 
 fn append_and_get_timestamp(client: &Client, count: u32) -> u64 {
     client
-        .append_blocking(PARTITION, tagged_batch(0, count, 10), Ack::Appended)
+        .append(PARTITION, tagged_batch(0, count, 10), Ack::Appended)
+        .wait()
         .unwrap()
         .base_timestamp
 }
 
 fn shard_stats(client: &Client) -> ShardStats {
-    client.totals_blocking().unwrap().shards.remove(0)
+    client.totals().wait().unwrap().shards.remove(0)
 }
 
 fn take_offsets(tail: &mut BlockingTail, count: usize) -> Vec<u64> {
@@ -48,7 +49,7 @@ fn remaining_offsets_or_errors(tail: BlockingTail) -> OffsetsOrErrors {
 /// Starts a tail at the end of the partition on another thread, and waits until its long poll has
 /// begun.
 fn spawn_waiting_tailing_reader(client: &Client) -> JoinHandle<OffsetsOrErrors> {
-    let mut tail = client.tail_blocking(PARTITION, Poll::last(1));
+    let mut tail = client.tail(PARTITION, Poll::last(1)).into_iter();
     assert_eq!(take_offsets(&mut tail, 1), [4]);
     let thread = thread::spawn(move || remaining_offsets_or_errors(tail));
     until("the tail waits", || shard_stats(client).polls_in_flight, |polls| *polls == 1);
@@ -63,7 +64,7 @@ fn is_pending(tail: &mut Tail) -> bool {
 fn a_tailing_reader_starts_at_the_requested_position_and_follows_appends() {
     let (_engine, client) = open_with_five_messages("tail_starts");
     let starts = [Poll::first(), Poll::offset(3), Poll::last(1), Poll::last(0), Poll::offset(7)];
-    let tails = starts.map(|start| client.tail_blocking(PARTITION, start.max_messages(2)));
+    let tails = starts.map(|start| client.tail(PARTITION, start.max_messages(2)).into_iter());
     append_and_get_timestamp(&client, 4);
     for (mut tail, first) in tails.into_iter().zip([0, 3, 4, 5, 7]) {
         assert_eq!(take_offsets(&mut tail, 9 - first as usize), Vec::from_iter(first..9));
@@ -75,9 +76,9 @@ fn a_tailing_reader_started_at_the_log_end_sees_the_very_next_append() {
     let (_engine, client) = open_with_five_messages("tail_next_append");
     for offset in (5..405).step_by(2) {
         let (first, second) = (tagged_batch(0, 1, 10), tagged_batch(0, 1, 10));
-        let mut tail = client.tail_blocking(PARTITION, Poll::last(0));
+        let mut tail = client.tail(PARTITION, Poll::last(0)).into_iter();
         drop(client.append(PARTITION, first, Ack::Appended));
-        client.append_blocking(PARTITION, second, Ack::Appended).unwrap();
+        client.append(PARTITION, second, Ack::Appended).wait().unwrap();
         assert_eq!(take_offsets(&mut tail, 1), [offset]);
     }
 }
@@ -86,7 +87,7 @@ fn a_tailing_reader_started_at_the_log_end_sees_the_very_next_append() {
 fn a_tailing_reader_started_at_a_future_timestamp_skips_earlier_appends() {
     let (_engine, client) = open_with_five_messages("tail_future");
     let start = append_and_get_timestamp(&client, 1) + 300_000;
-    let mut tail = client.tail_blocking(PARTITION, Poll::timestamp(start));
+    let mut tail = client.tail(PARTITION, Poll::timestamp(start)).into_iter();
     let reader = thread::spawn(move || tail.next().unwrap().unwrap());
     let first = until(
         "an append after the start",
@@ -124,7 +125,7 @@ fn a_tailing_reader_backs_off_and_retries_while_its_polls_are_refused_as_busy() 
     create_topic(&client, TopicConfig::default());
     append_and_get_timestamp(&client, 2);
     let blocker = client.poll(PARTITION, Poll::offset(99).max_wait(Duration::from_secs(600)));
-    let (start, mut tail) = (Instant::now(), client.tail_blocking(PARTITION, Poll::first()));
+    let (start, mut tail) = (Instant::now(), client.tail(PARTITION, Poll::first()).into_iter());
     let reader = thread::spawn(move || take_offsets(&mut tail, 2));
     until("it was refused repeatedly", || shard_stats(&client).refused, |refused| *refused >= 9);
     assert!(start.elapsed() >= Duration::from_millis(200), "eight pauses take 227 ms");
@@ -138,7 +139,7 @@ fn closing_the_engine_ends_a_tailing_reader_without_an_error() {
     let tail = spawn_waiting_tailing_reader(&client);
     engine.close_blocking().unwrap();
     assert!(matches!(tail.join().unwrap()[..], []));
-    assert!(client.tail_blocking(PARTITION, Poll::first()).next().is_none());
+    assert!(client.tail(PARTITION, Poll::first()).into_iter().next().is_none());
 }
 
 #[test]
@@ -147,15 +148,16 @@ fn a_tailing_reader_ends_with_one_error_when_its_partition_is_deleted() {
     let tail = spawn_waiting_tailing_reader(&client);
     client.catalog().delete_topic(0, 0).wait().unwrap();
     assert!(matches!(tail.join().unwrap()[..], [Err(TailError::Deleted(PARTITION))]));
-    let unknown =
-        remaining_offsets_or_errors(client.tail_blocking(PartitionId::new(3, 3, 3), Poll::first()));
+    let unknown = remaining_offsets_or_errors(
+        client.tail(PartitionId::new(3, 3, 3), Poll::first()).into_iter(),
+    );
     assert!(matches!(unknown[..], [Err(TailError::Poll(PollError::UnknownPartition(_)))]));
 }
 
 #[test]
 fn a_tailing_reader_never_continues_in_a_purged_partition() {
     let (_engine, client) = open_with_five_messages("tail_purge");
-    let mut idle = client.tail_blocking(PARTITION, Poll::first());
+    let mut idle = client.tail(PARTITION, Poll::first()).into_iter();
     assert_eq!(take_offsets(&mut idle, 5).len(), 5);
     let tail = spawn_waiting_tailing_reader(&client);
     client.catalog().purge_topic(0, 0).wait().unwrap();
@@ -169,7 +171,7 @@ fn a_tailing_reader_stops_at_damage_and_reports_the_offset_to_resume_at() {
     let dir = fresh_dir("tail_damage");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     for tag in 0..10 {
-        client.append_blocking(PARTITION, tagged_batch(tag, 1, 5_000), Ack::Written).unwrap();
+        client.append(PARTITION, tagged_batch(tag, 1, 5_000), Ack::Written).wait().unwrap();
     }
     engine.close_blocking().unwrap();
     let log = partition_dir(&dir, PARTITION).join("00000000000000000000.log");
@@ -177,7 +179,7 @@ fn a_tailing_reader_stops_at_damage_and_reports_the_offset_to_resume_at() {
     log.write_all_at(&[0xEE; 64], 8_000).unwrap();
     let engine = builder(&dir, 1).open().unwrap();
     let client = engine.client();
-    let items = remaining_offsets_or_errors(client.tail_blocking(PARTITION, Poll::first()));
+    let items = remaining_offsets_or_errors(client.tail(PARTITION, Poll::first()).into_iter());
     let [Ok(0), Err(TailError::Poll(PollError::Storage(error)))] = &items[..] else {
         panic!("{items:?}")
     };
@@ -188,7 +190,8 @@ fn a_tailing_reader_stops_at_damage_and_reports_the_offset_to_resume_at() {
 fn on_a_shard_an_async_tailing_reader_works_and_a_blocking_one_is_refused() {
     let (engine, client) = open_with_five_messages("tail_on_shard");
     let task = engine.run_on_shard(0, move |_| async move {
-        let blocked = remaining_offsets_or_errors(client.tail_blocking(PARTITION, Poll::first()));
+        let blocked =
+            remaining_offsets_or_errors(client.tail(PARTITION, Poll::first()).into_iter());
         let first = client.tail(PARTITION, Poll::offset(2)).next().await;
         (blocked, first.unwrap().unwrap().offset())
     });

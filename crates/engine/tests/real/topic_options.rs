@@ -37,7 +37,7 @@ fn open_with_two_topics(
 }
 
 fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64, len: usize, ack: Ack) -> u64 {
-    client.append_blocking(id, tagged_batch(tag, 1, len), ack).expect("it fits").base_offset
+    client.append(id, tagged_batch(tag, 1, len), ack).wait().expect("it fits").base_offset
 }
 
 fn segment_count(dir: &Path, id: PartitionId) -> usize {
@@ -92,7 +92,7 @@ fn check_partitions_and_compression() {
     let last = PartitionId { partition: 2, ..PARTITION_WITH_TESTED_OPTION };
     assert_eq!(append_tagged_batch(&client, last, 1, 10, Ack::Written), 0);
     let unknown = PartitionId { partition: 1, ..BASELINE_PARTITION };
-    assert!(client.append_blocking(unknown, tagged_batch(1, 1, 10), Ack::Written).is_err());
+    assert!(client.append(unknown, tagged_batch(1, 1, 10), Ack::Written).wait().is_err());
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -151,7 +151,7 @@ fn check_segment_size_and_preallocation() {
 }
 
 fn written_offset(client: &Client, id: PartitionId) -> u64 {
-    client.watermarks_blocking(id).expect("it is open").written()
+    client.watermarks(id).wait().expect("it is open").written()
 }
 
 /// An append with `Ack::Appended` stays buffered until the threshold for the message count, the
@@ -182,7 +182,7 @@ fn check_enforce_fsync_option() {
     let (engine, client, _) = open_with_two_topics("enforce_fsync", base_config(), synced);
     let durable = |id| {
         append_tagged_batch(&client, id, 1, 100, Ack::Appended);
-        client.watermarks_blocking(id).expect("it is open").durable()
+        client.watermarks(id).wait().expect("it is open").durable()
     };
     assert_eq!((durable(BASELINE_PARTITION), durable(PARTITION_WITH_TESTED_OPTION)), (0, 1));
     engine.close_blocking().expect("nothing is wrong");
@@ -225,12 +225,9 @@ fn check_verify_reads_option() {
     }
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     let first = Poll::first().max_messages(2);
-    assert!(client.poll_blocking(BASELINE_PARTITION, first).is_err());
+    assert!(client.poll(BASELINE_PARTITION, first).wait().is_err());
     assert_eq!(
-        client
-            .poll_blocking(PARTITION_WITH_TESTED_OPTION, first)
-            .expect("nobody looked")
-            .messages(),
+        client.poll(PARTITION_WITH_TESTED_OPTION, first).wait().expect("nobody looked").messages(),
         2
     );
     engine.close_blocking().expect("nothing is wrong");

@@ -29,7 +29,7 @@ fn unpack_fixture(format: u32, test: &str) -> PathBuf {
 }
 
 fn start_offset(client: &Client, id: PartitionId) -> u64 {
-    client.watermarks_blocking(id).unwrap().start()
+    client.watermarks(id).wait().unwrap().start()
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn every_released_format_opens_intact_after_a_close_and_after_a_kill() {
                 for (offset, batch) in stored[..11].iter().enumerate() {
                     assert!(batch.ends_with(format!("orders/{partition}/{offset}").as_bytes()));
                 }
-                client.append_blocking(id, tagged_batch(1, 1, 1), Ack::Durable).unwrap();
+                client.append(id, tagged_batch(1, 1, 1), Ack::Durable).wait().unwrap();
             }
             engine.close_blocking().unwrap();
         }
@@ -70,7 +70,7 @@ fn the_journal_of_format_3_is_replayed_and_its_unused_partitions_are_not_lost() 
         assert_eq!((replayed_batch_count(&engine), engine.opened().deferred), (batches, 2));
         assert!(!partition_dir(&dir, idle).exists() && !dir.join("journal/quarantine").exists());
         assert_eq!(
-            client.append_blocking(idle, tagged_batch(1, 1, 1), Ack::Durable).unwrap().base_offset,
+            client.append(idle, tagged_batch(1, 1, 1), Ack::Durable).wait().unwrap().base_offset,
             0
         );
     }

@@ -39,7 +39,7 @@ fn run_workload(disk: &Path, what: &str) {
                 let bytes =
                     tagged_batch(tag, 1 + number as u32 % 4, (number as usize * 1_709) % 30_000);
                 let ack = if number % 3 == 0 { Ack::Durable } else { Ack::Written };
-                let appended = client.append_blocking(PARTITION, bytes.clone(), ack);
+                let appended = client.append(PARTITION, bytes.clone(), ack).wait();
                 let appended = appended.unwrap_or_else(|error| panic!("{what}: {error}"));
                 sent.push(SentBatch { bytes, acknowledgement: appended });
             }
@@ -108,7 +108,8 @@ fn preallocated_space_extends_the_file_and_is_released_on_sealing() {
         let (mut last, mut lengths) = (String::new(), Vec::new());
         for tag in 0..60 {
             client
-                .append_blocking(PARTITION, tagged_batch(tag, 1, 60_000), Ack::Written)
+                .append(PARTITION, tagged_batch(tag, 1, 60_000), Ack::Written)
+                .wait()
                 .expect("it fits");
             let all = file_names(&logs, ".log");
             let (active, sealed) = all.split_last().expect("there is a segment");

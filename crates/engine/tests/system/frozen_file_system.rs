@@ -42,11 +42,8 @@ fn partitions_on_a_frozen_file_system_do_not_block_other_partitions() {
     std::thread::spawn(move || {
         for tag in 0..40 {
             other
-                .append_blocking(
-                    PartitionId::new(0, 1, 0),
-                    tagged_batch(tag, 1, 100_000),
-                    Ack::Durable,
-                )
+                .append(PartitionId::new(0, 1, 0), tagged_batch(tag, 1, 100_000), Ack::Durable)
+                .wait()
                 .unwrap();
             done.send(()).unwrap();
         }

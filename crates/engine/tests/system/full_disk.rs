@@ -16,7 +16,7 @@ use crate::support::{
 
 fn append(client: &Client, tag: u64, ack: Ack) -> Result<SentBatch, AppendError> {
     let bytes = tagged_batch(tag, 1, 60_000);
-    let appended = client.append_blocking(PARTITION, bytes.clone(), ack)?;
+    let appended = client.append(PARTITION, bytes.clone(), ack).wait()?;
     Ok(SentBatch { bytes, acknowledgement: appended })
 }
 
@@ -88,7 +88,7 @@ fn a_failed_write_poisons_the_partition_until_it_is_reopened() {
             let ack = if tag % 2 == 0 { Ack::Written } else { Ack::Durable };
             sent.push(append(&client, tag, ack).expect("there is room"));
         }
-        let healthy = client.reopen_partition_blocking(PARTITION);
+        let healthy = client.reopen_partition(PARTITION).wait();
         assert!(
             matches!(healthy, Err(ReopenError::Partition(ControlError::NotPoisoned(_)))),
             "{healthy:?}"
@@ -101,11 +101,11 @@ fn a_failed_write_poisons_the_partition_until_it_is_reopened() {
         assert_eq!(sent.len(), 20);
         assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
         assert!(append(&client, 99, Ack::Appended).is_err());
-        let still = client.reopen_partition_blocking(PARTITION);
+        let still = client.reopen_partition(PARTITION).wait();
         assert!(still.is_err(), "it cannot be recovered while writes are refused");
         small_disk::set_immutable(&log, false);
 
-        let report = client.reopen_partition_blocking(PARTITION).expect("writes work again");
+        let report = client.reopen_partition(PARTITION).wait().expect("writes work again");
         assert_eq!(report.damage, []);
         assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
         sent.push(append(&client, 1_000, Ack::Durable).expect("it takes appends"));
@@ -155,7 +155,7 @@ fn appends_can_fill_an_xfs_that_is_smaller_than_one_segment() {
         small_disk::mount_with_sector_size(&fresh_dir("xfs_space"), "xfs", &[], 320, 512);
     let (_engine, client) = open_with_topic(&disk.join("data"), 1, TopicConfig::default());
     let bytes = tagged_batch(1, 1, 1 << 20);
-    while client.append_blocking(PARTITION, bytes.clone(), Ack::Written).is_ok() {}
+    while client.append(PARTITION, bytes.clone(), Ack::Written).wait().is_ok() {}
     let left = rustix::fs::statvfs(&disk).unwrap();
     assert!(left.f_bavail * left.f_frsize < 8 << 20, "{} blocks are free", left.f_bavail);
 }
@@ -201,7 +201,7 @@ fn operations_that_free_space_work_on_a_completely_full_disk() {
         delete_segment();
         catalog.delete_group(0, 0, "readers").wait().unwrap();
         delete_segment();
-        let start = || client.watermarks_blocking(PARTITION).unwrap().start();
+        let start = || client.watermarks(PARTITION).wait().unwrap().start();
         let before = start();
         catalog.alter_topic(0, 0, TopicUpdate::new().max_topic_size(3 << 20)).wait().unwrap();
         until("retention", start, |start| *start > before);
@@ -214,7 +214,7 @@ fn operations_that_free_space_work_on_a_completely_full_disk() {
         let catalog = client.catalog();
         take_all();
         catalog.purge_topic(0, 0).wait().unwrap();
-        assert_eq!(client.watermarks_blocking(PARTITION).unwrap().appended(), 0);
+        assert_eq!(client.watermarks(PARTITION).wait().unwrap().appended(), 0);
         take_all();
         catalog.delete_stream(0).wait().unwrap();
     }

@@ -18,7 +18,7 @@ fn an_idle_engine_does_no_io() {
     let eager = ["-E", "lazy_itable_init=0,lazy_journal_init=0"];
     let (point, disk) = small_disk::mount_with_sector_size(&dir, "ext4", &eager, 64, 512);
     let (_engine, client) = open_with_topic(&point.join("data"), 2, TopicConfig::default());
-    client.append_blocking(PARTITION, tagged_batch(1, 1, 100), Ack::Durable).unwrap();
+    client.append(PARTITION, tagged_batch(1, 1, 100), Ack::Durable).wait().unwrap();
     // Retry, because the durable mark is stored in the background after the append.
     let requests = || {
         small_disk::run_command(Command::new("sync").arg("-f").arg(&point));

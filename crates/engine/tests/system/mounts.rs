@@ -47,7 +47,7 @@ impl Drop for ReadOnlyMount {
 fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again() {
     let dir = fresh_dir("read_only");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Durable).expect("it fits");
+    client.append(PARTITION, tagged_batch(1, 1, 1), Ack::Durable).wait().expect("it fits");
     engine.close_blocking().expect("nothing is wrong");
     // Remove the lock file, because a backup has none either.
     fs::remove_file(dir.join("LOCK")).unwrap();
@@ -64,24 +64,25 @@ fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again()
     assert!(second.contains("another engine"), "{second}");
     for text in [
         client
-            .append_blocking(PARTITION, tagged_batch(2, 1, 1), Ack::Appended)
+            .append(PARTITION, tagged_batch(2, 1, 1), Ack::Appended)
+            .wait()
             .unwrap_err()
             .to_string(),
-        client.reopen_partition_blocking(PARTITION).unwrap_err().to_string(),
+        client.reopen_partition(PARTITION).wait().unwrap_err().to_string(),
     ] {
         assert!(text.contains("mount it read-write"), "{text}");
     }
     client.catalog().delete_topic(0, 0).wait().unwrap_err();
-    assert_eq!(client.poll_blocking(PARTITION, Poll::first()).unwrap().messages(), 1);
+    assert_eq!(client.poll(PARTITION, Poll::first()).wait().unwrap().messages(), 1);
 
     small_disk::run_command(Command::new("mount").args(["-o", "remount,bind,rw"]).arg(&dir));
-    client.reopen_partition_blocking(PARTITION).unwrap();
-    client.append_blocking(PARTITION, tagged_batch(2, 1, 1), Ack::Durable).unwrap();
+    client.reopen_partition(PARTITION).wait().unwrap();
+    client.append(PARTITION, tagged_batch(2, 1, 1), Ack::Durable).wait().unwrap();
     client.catalog().create_stream("later").wait().unwrap();
     engine.close_blocking().unwrap();
     let (_engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert!(client.catalog().stream("later").is_some());
-    assert_eq!(client.poll_blocking(PARTITION, Poll::first()).unwrap().messages(), 2);
+    assert_eq!(client.poll(PARTITION, Poll::first()).wait().unwrap().messages(), 2);
 }
 
 /// The manifest file is made unwritable during the appends, so the stored durable mark stays before
@@ -104,13 +105,14 @@ fn data_can_still_be_polled_and_backed_up_after_ext4_aborts_and_refuses_writes()
             &client,
             TopicConfig { partitions: 2, enforce_fsync, ..TopicConfig::default() },
         );
-        assert!(client.poll_blocking(PARTITION, Poll::first()).unwrap().is_empty());
+        assert!(client.poll(PARTITION, Poll::first()).wait().unwrap().is_empty());
         let manifest = partition_dir(&data, PARTITION).join("manifest");
         set_immutable(&manifest, true);
         let append = |tag| {
             let bytes = tagged_batch(tag, 1, 100);
             client
-                .append_blocking(PARTITION, bytes.clone(), Ack::Durable)
+                .append(PARTITION, bytes.clone(), Ack::Durable)
+                .wait()
                 .map(|appended| SentBatch { bytes, acknowledgement: appended })
         };
         let sent: Vec<_> = (0..5).map(|tag| append(tag).unwrap()).collect();
@@ -121,7 +123,7 @@ fn data_can_still_be_polled_and_backed_up_after_ext4_aborts_and_refuses_writes()
         let check = |client: &Client| {
             assert_same_batches(PARTITION, &sent, &poll_to_end(client, PARTITION, 0, 1 << 20));
             assert!(
-                client.poll_blocking(PartitionId::new(0, 0, 1), Poll::first()).unwrap().is_empty()
+                client.poll(PartitionId::new(0, 0, 1), Poll::first()).wait().unwrap().is_empty()
             );
         };
         let check_with_backup = |client: &Client, name: &str| {
@@ -130,20 +132,20 @@ fn data_can_still_be_polled_and_backed_up_after_ext4_aborts_and_refuses_writes()
             let (_copy, client) = reopen_and_assert_clean_shutdown(&dir.join(name), 1);
             check(&client);
         };
-        client.reopen_partition_blocking(PARTITION).unwrap_err();
+        client.reopen_partition(PARTITION).wait().unwrap_err();
         check_with_backup(&client, "reopened");
         drop((client, engine));
 
         let engine = open().unwrap();
         check_with_backup(&engine.client(), "restarted");
-        engine.client().reopen_partition_blocking(PARTITION).unwrap_err();
+        engine.client().reopen_partition(PARTITION).wait().unwrap_err();
         check_with_backup(&engine.client(), "reopened again");
         drop(engine);
 
         mounted.remount();
         let engine = open().unwrap();
         check(&engine.client());
-        engine.client().append_blocking(PARTITION, tagged_batch(6, 1, 100), Ack::Durable).unwrap();
+        engine.client().append(PARTITION, tagged_batch(6, 1, 100), Ack::Durable).wait().unwrap();
         engine.close_blocking().unwrap();
     }
 }
@@ -157,9 +159,7 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
     let data = disk.join("data");
     let (engine, client) = open_with_topic(&data, 1, TopicConfig::default());
     for tag in 0..5 {
-        client
-            .append_blocking(PARTITION, tagged_batch(tag, 1, 100), Ack::Durable)
-            .expect("it fits");
+        client.append(PARTITION, tagged_batch(tag, 1, 100), Ack::Durable).wait().expect("it fits");
     }
     client.store_offset(PARTITION, CONSUMER, 4, Ack::Durable).wait().expect("it is there");
     let partition = partition_dir(&data, PARTITION);
@@ -167,25 +167,25 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
     let error = client.catalog().purge_topic(0, 0).wait().unwrap_err();
     assert!(matches!(error, ChangeError::Partition { partition: PARTITION, .. }), "{error}");
     assert!(error.to_string().contains("partitions/0"), "it says where: {error}");
-    assert!(client.poll_blocking(PARTITION, Poll::first()).is_err(), "the old log is not served");
+    assert!(client.poll(PARTITION, Poll::first()).wait().is_err(), "the old log is not served");
     assert!(matches!(client.offset(PARTITION, CONSUMER).wait(), Err(OffsetError::Unavailable(_))));
     // A second attempt fails in the same way, and a restart cannot complete the purge either.
     assert!(client.catalog().purge_topic(0, 0).wait().is_err());
     drop(engine.close_blocking());
     let engine = builder(&data, 1).open().expect("one partition holds up nothing");
-    assert!(engine.client().poll_blocking(PARTITION, Poll::first()).is_err());
+    assert!(engine.client().poll(PARTITION, Poll::first()).wait().is_err());
     drop(engine.close_blocking());
     set_immutable(&partition, false);
     let engine = builder(&data, 1).open().expect("nothing is in the way");
     let client = engine.client();
-    assert!(client.poll_blocking(PARTITION, Poll::first()).expect("it is served").is_empty());
+    assert!(client.poll(PARTITION, Poll::first()).wait().expect("it is served").is_empty());
     assert_eq!(client.offset(PARTITION, CONSUMER).wait().expect("it is known"), None);
     let appended =
-        client.append_blocking(PARTITION, tagged_batch(9, 1, 9), Ack::Durable).expect("it fits");
+        client.append(PARTITION, tagged_batch(9, 1, 9), Ack::Durable).wait().expect("it fits");
     assert_eq!(appended.base_offset, 0);
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopen_and_assert_clean_shutdown(&data, 1);
-    assert_eq!(client.poll_blocking(PARTITION, Poll::first()).expect("it is served").messages(), 1);
+    assert_eq!(client.poll(PARTITION, Poll::first()).wait().expect("it is served").messages(), 1);
     // A repeated purge also succeeds without a restart, even though the failed purges create
     // incarnations that never get a directory.
     set_immutable(&partition, true);
@@ -194,7 +194,7 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
     }
     set_immutable(&partition, false);
     client.catalog().purge_topic(0, 0).wait().expect("nothing is in the way");
-    assert!(client.poll_blocking(PARTITION, Poll::first()).expect("it is served").is_empty());
+    assert!(client.poll(PARTITION, Poll::first()).wait().expect("it is served").is_empty());
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -205,11 +205,11 @@ fn a_topic_linked_to_another_file_system_can_be_purged_and_deleted() {
     fs::create_dir_all(data.join("streams/0/topics")).unwrap();
     symlink(&disk, data.join("streams/0/topics/0")).unwrap();
     let (engine, client) = open_with_topic(&data, 1, TopicConfig::default());
-    client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written).unwrap();
+    client.append(PARTITION, tagged_batch(1, 1, 1), Ack::Written).wait().unwrap();
     client.catalog().purge_topic(0, 0).wait().unwrap();
     drop(engine);
     let (_engine, client) = reopen_and_assert_clean_shutdown(&data, 1);
-    assert!(client.poll_blocking(PARTITION, Poll::first()).unwrap().is_empty());
+    assert!(client.poll(PARTITION, Poll::first()).wait().unwrap().is_empty());
     client.catalog().delete_topic(0, 0).wait().unwrap();
     assert!(!data.join("streams/0/topics/0").is_symlink());
     assert_eq!(file_names(&disk.join("partitions"), "").len(), 2, "both logs are left");
@@ -236,7 +236,7 @@ fn nothing_is_written_to_the_mount_point_of_a_volume_that_has_vanished() {
         mount();
         create().unwrap();
         let new = PartitionId::new(0, 1, 0);
-        client.append_blocking(new, tagged_batch(1, 1, 1), Ack::Durable).unwrap();
+        client.append(new, tagged_batch(1, 1, 1), Ack::Durable).wait().unwrap();
         drop(engine);
         unmount();
     }

@@ -55,7 +55,7 @@ fn sectors_above_the_block_size_are_named_and_work_through_the_page_cache() {
     crate::support::create_topic(&engine.client(), TopicConfig::default());
     let append = |tag| {
         let bytes = tagged_batch(tag, 1, 3_000);
-        let appended = engine.client().append_blocking(PARTITION, bytes.clone(), Ack::Durable);
+        let appended = engine.client().append(PARTITION, bytes.clone(), Ack::Durable).wait();
         SentBatch { bytes, acknowledgement: appended.unwrap() }
     };
     let sent: Vec<_> = (0..10).map(append).collect();
@@ -114,18 +114,18 @@ fn missing_direct_io_is_an_error_or_a_reported_fallback() {
     };
     let (_, topic) = client.catalog().create_topic(0, "preallocated", config).wait().unwrap();
     let other = corelog::PartitionId { topic, ..PARTITION };
-    client.append_blocking(other, tagged_batch(1, 1, 1), Ack::Written).unwrap();
+    client.append(other, tagged_batch(1, 1, 1), Ack::Written).wait().unwrap();
     let log = crate::support::partition_dir(&dir, other).join("00000000000000000000.log");
     assert!(fs::read(log).unwrap()[4096..] == vec![0; (3 << 20) - 4096]);
     let append = |tag| {
         let bytes = tagged_batch(tag, 2, 20_000);
         let ack = if tag % 3 == 0 { Ack::Durable } else { Ack::Written };
-        let appended = client.append_blocking(PARTITION, bytes.clone(), ack).expect("it fits");
+        let appended = client.append(PARTITION, bytes.clone(), ack).wait().expect("it fits");
         SentBatch { bytes, acknowledgement: appended }
     };
     let sent: Vec<_> = (0..60).map(append).collect();
     assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
-    let stats = client.stats_blocking().expect("it is open");
+    let stats = client.stats().wait().expect("it is open");
     assert!(!stats.direct_io, "and the statistics say so");
     engine.close_blocking().expect("nothing is wrong");
 

@@ -15,7 +15,7 @@ use crate::support::{
 
 fn append(client: &Client, tag: u64) -> Result<SentBatch, String> {
     let bytes = tagged_batch(tag, 1, 100);
-    let appended = client.append_blocking(PARTITION, bytes.clone(), Ack::Durable);
+    let appended = client.append(PARTITION, bytes.clone(), Ack::Durable).wait();
     Ok(SentBatch { bytes, acknowledgement: appended.map_err(|error| error.to_string())? })
 }
 

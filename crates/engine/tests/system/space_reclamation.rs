@@ -46,11 +46,9 @@ fn wait_for_free_bytes(mount_point: &Path, bytes: u64, what: &str) {
 
 fn fill_partition(client: &Client, id: PartitionId) {
     for tag in 0..BATCHES_PER_PARTITION {
-        client
-            .append_blocking(id, tagged_batch(tag, 1, BATCH_BYTES), Ack::Written)
-            .expect("it fits");
+        client.append(id, tagged_batch(tag, 1, BATCH_BYTES), Ack::Written).wait().expect("it fits");
     }
-    client.flush_blocking(id, Ack::Durable).expect("nothing is wrong");
+    client.flush(id, Ack::Durable).wait().expect("nothing is wrong");
 }
 
 /// Opens an engine with a topic of `partitions` partitions. Fills and reads each partition, so that
@@ -63,7 +61,7 @@ fn open_with_filled_partitions(disk: &TestDisk, partitions: u32) -> (Engine, Cli
         fill_partition(&client, id);
         for tag in (0..BATCHES_PER_PARTITION).step_by(8) {
             let poll = Poll::offset(tag).max_messages(1);
-            assert_eq!(client.poll_blocking(id, poll).expect("it is there").messages(), 1);
+            assert_eq!(client.poll(id, poll).wait().expect("it is there").messages(), 1);
         }
     }
     (engine, client)
@@ -73,7 +71,7 @@ fn open_with_filled_partitions(disk: &TestDisk, partitions: u32) -> (Engine, Cli
 /// their batches.
 fn lease_and_copy_first_records(client: &Client) -> (Records, Vec<Vec<u8>>) {
     let records =
-        client.poll_blocking(PARTITION, Poll::first().max_bytes(600_000)).expect("it is there");
+        client.poll(PARTITION, Poll::first().max_bytes(600_000)).wait().expect("it is there");
     let bytes = verified_batches(&records);
     assert!(!bytes.is_empty());
     (records, bytes)

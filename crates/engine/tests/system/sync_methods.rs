@@ -54,7 +54,7 @@ fn check_all_sync_methods(
             let append = |tag| {
                 let bytes = tagged_batch(tag, 1, 100);
                 let appended =
-                    client.append_blocking(PARTITION, bytes.clone(), Ack::Durable).unwrap();
+                    client.append(PARTITION, bytes.clone(), Ack::Durable).wait().unwrap();
                 SentBatch { bytes, acknowledgement: appended }
             };
             let mut sent: Vec<_> = (0..WARM_UP_APPENDS).map(append).collect();
@@ -113,8 +113,8 @@ fn by_default_the_periodic_sync_makes_a_single_append_durable() {
     let engine = open();
     let (client, bytes) = (engine.client(), tagged_batch(1, 1, 100));
     create_topic(&client, TopicConfig::default());
-    let appended = client.append_blocking(PARTITION, bytes.clone(), Ack::Appended).unwrap();
-    let age_us = || client.totals_blocking().unwrap().shards[0].unsynced_age_us;
+    let appended = client.append(PARTITION, bytes.clone(), Ack::Appended).wait().unwrap();
+    let age_us = || client.totals().wait().unwrap().shards[0].unsynced_age_us;
     until("the timed sync", age_us, |age_us| *age_us == 0);
     disk.cut_power();
     drop((client, engine));

@@ -37,7 +37,7 @@ fn create_and_fill_partitions(client: &Client, partitions: u32) {
         }
     }
     for id in ids() {
-        assert_eq!(client.poll_blocking(id, Poll::first()).unwrap().messages(), 2);
+        assert_eq!(client.poll(id, Poll::first()).wait().unwrap().messages(), 2);
     }
 }
 

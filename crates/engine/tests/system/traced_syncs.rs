@@ -163,7 +163,7 @@ fn assert_dsync_only_for_overwrites(runtime: Runtime) {
             TopicConfig { enforce_fsync: true, segment_bytes: 1 << 20, ..TopicConfig::default() };
         create_topic(&client, config);
         for len in [100; SMALL_APPEND_COUNT].into_iter().chain([204_800; 8]) {
-            client.append_blocking(PARTITION, tagged_batch(1, 1, len), Ack::Durable).unwrap();
+            client.append(PARTITION, tagged_batch(1, 1, len), Ack::Durable).wait().unwrap();
             trace.write_control_file("trace_marker", "appended");
         }
         for offset in 0..3 {

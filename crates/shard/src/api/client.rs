@@ -13,7 +13,6 @@ use crate::api::producer::Producer;
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
 use crate::limits::ClientLimits;
 use crate::placement::PartitionId;
-use crate::thread::ShardThread;
 use crate::transport::budget::InFlight;
 use crate::transport::client_budget::ClientBudget;
 use crate::transport::records::Records;
@@ -210,26 +209,9 @@ impl Client {
         .call
     }
 
-    /// The blocking form of [`Client::append`]. On a shard's own thread nothing is appended.
-    pub fn append_blocking(
-        &self,
-        partition: PartitionId,
-        bytes: Bytes,
-        ack: Ack,
-    ) -> Result<Appended, AppendError> {
-        ensure_may_block()?;
-        self.append(partition, bytes, ack).wait()
-    }
-
     /// Completes when everything appended to `partition` before the call has reached `ack`.
     pub fn flush(&self, partition: PartitionId, ack: Ack) -> FlushCall {
         self.flush_via(&MailboxRoute, partition, ack)
-    }
-
-    /// The blocking form of [`Client::flush`].
-    pub fn flush_blocking(&self, partition: PartitionId, ack: Ack) -> Result<(), AppendError> {
-        ensure_may_block()?;
-        self.flush(partition, ack).wait()
     }
 
     /// Reads whole batches from the position that `query` selects. The result references the
@@ -239,25 +221,9 @@ impl Client {
         self.poll_via(&MailboxRoute, partition, query)
     }
 
-    /// The blocking form of [`Client::poll`].
-    pub fn poll_blocking(
-        &self,
-        partition: PartitionId,
-        query: PollQuery,
-    ) -> Result<Records, PollError> {
-        ensure_may_block()?;
-        self.poll(partition, query).wait()
-    }
-
     /// Returns the current watermarks of `partition`.
     pub fn watermarks(&self, partition: PartitionId) -> WatermarksCall {
         self.watermarks_via(&MailboxRoute, partition)
-    }
-
-    /// The blocking form of [`Client::watermarks`].
-    pub fn watermarks_blocking(&self, partition: PartitionId) -> Result<Watermarks, PollError> {
-        ensure_may_block()?;
-        self.watermarks(partition).wait()
     }
 
     /// Stores `offset` as the offset of the last message that consumer `who` has processed.
@@ -415,7 +381,7 @@ impl Client {
             Request::PartitionOp(
                 id,
                 self.deletion_epoch(route),
-                PartitionOp::StoreOffset { consumer, offset, ack, reply },
+                PartitionOp::StoreOffset { consumer, offset, ack, watch: None, reply },
             )
         })
     }
@@ -466,11 +432,4 @@ pub(super) fn deliver_append(
     };
     drop(call);
     Submission::refused(why.clone().into(), request.refuse(why).map(UnsentBatch::Verified))
-}
-
-pub(super) fn ensure_may_block() -> Result<(), Unavailable> {
-    match ShardThread::is_current() {
-        true => Err(Unavailable::OnShard),
-        false => Ok(()),
-    }
 }

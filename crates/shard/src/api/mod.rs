@@ -10,3 +10,4 @@ mod log_admin;
 pub(crate) mod prepared;
 pub(crate) mod producer;
 mod send;
+pub(crate) mod waitable;

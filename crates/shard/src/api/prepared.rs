@@ -1,14 +1,12 @@
 //! An append that is encoded on one thread, and may wait for capacity on another.
 
-use std::pin::pin;
-
 use corelog_format::Message;
 use corelog_storage::{Ack, Run};
 
-use crate::api::client::{AppendCall, Client, Submission, UnsentBatch, ensure_may_block};
+use crate::api::client::{AppendCall, Client, Submission, UnsentBatch};
+use crate::api::waitable::Waitable;
 use crate::error::AppendError;
 use crate::placement::PartitionId;
-use crate::thread::block_on;
 use crate::transport::reply::Call;
 use crate::transport::router::MailboxRoute;
 
@@ -66,9 +64,6 @@ impl PreparedAppend {
     /// Blocks until there is capacity, and queues the append. The call never fails with `Busy`.
     pub fn send_blocking(self, client: &Client) -> AppendCall {
         let sent = client.send_via(&MailboxRoute, self.partition, self.batch, self.ack);
-        ensure_may_block()
-            .map_err(AppendError::from)
-            .and_then(|()| block_on(pin!(sent)))
-            .unwrap_or_else(Call::refused)
+        Waitable::new(sent).wait().unwrap_or_else(Call::refused)
     }
 }

@@ -1,9 +1,9 @@
-//! Tests of full mailboxes and limits: requests fail immediately with `Busy`, nothing is stored,
-//! and a producer keeps its order.
+//! Tests of full mailboxes and limits: requests fail immediately with `Busy`, and nothing is
+//! stored.
 
 use crate::common::*;
 
-use corelog_io::sim::{Rng, Sim};
+use corelog_io::sim::Sim;
 use corelog_io::{Platform, Spawn};
 use corelog_shard::{AppendError, ClientLimits, PollError, ShardLimits, Shards};
 use corelog_storage::Ack;
@@ -42,68 +42,6 @@ fn a_full_mailbox_returns_busy_immediately_and_stores_nothing() {
         }
         assert_eq!(message_numbers(&client.poll(id(0), query_from(0)).await.unwrap()), [1, 2, 4]);
     });
-}
-
-/// Sends appends 0..30 through a mailbox of capacity 2 that is drained occasionally. With a
-/// producer they are stored in order, however many were refused.
-#[test]
-fn a_producers_appends_stay_in_order_when_some_are_refused_as_busy() {
-    let mut busy = 0;
-    for seed in 0..30 {
-        let sim = Sim::new(seed);
-        let mut rng = Rng::new(seed);
-        sim.run(async {
-            let (shards, endpoint) = shard_with_mailbox_capacity(2);
-            sim.platform().spawn().spawn(shard(endpoint, &sim).run());
-            shards.open(id(0), location_of(id(0)), config()).await.unwrap();
-            let client = shards.client(&ClientLimits::default());
-            let mut producer = client.producer(id(0));
-            let mut calls = Vec::new();
-            for n in 0..30 {
-                let mut call = producer.append(batch([n]), Ack::Written);
-                while let Some(error) = call.refusal() {
-                    assert!(matches!(error, AppendError::Busy), "{error}");
-                    busy += 1;
-                    assert!(producer.is_behind());
-                    if rng.chance(1, 2) {
-                        sim.platform().spawn().yield_now().await;
-                    }
-                    // The next append must not overtake the refused one, even if there is capacity
-                    // now.
-                    let next = producer.append(batch([n + 1]), Ack::Written);
-                    assert!(matches!(next.refusal(), Some(AppendError::OutOfTurn)));
-                    call = producer.retry().expect("it is kept");
-                }
-                assert!(!producer.is_behind() && producer.retry().is_none());
-                calls.push(call);
-                if rng.chance(1, 4) {
-                    sim.platform().spawn().yield_now().await;
-                }
-            }
-            for (n, call) in calls.into_iter().enumerate() {
-                assert_eq!(call.await.unwrap().base_offset, n as u64);
-            }
-            let records = client.poll(id(0), query_from(0)).await.unwrap();
-            assert_eq!(message_numbers(&records), (0..30).collect::<Vec<_>>(), "seed {seed}");
-        });
-    }
-    assert!(busy > 100, "refused {busy} times only: the test tests nothing");
-}
-
-#[test]
-fn a_producer_can_skip_a_refused_batch() {
-    let (shards, _seat) = shard_with_mailbox_capacity(1);
-    let client = shards.client(&ClientLimits::default());
-    let mut producer = client.producer(id(0));
-    let bad = producer.append(batch([1]).slice(..99), Ack::Appended);
-    assert!(matches!(bad.refusal(), Some(AppendError::Refused(_))));
-    assert!(!producer.is_behind(), "what can never be stored is not kept");
-    let _first = producer.append(batch([1]), Ack::Appended);
-    let second = producer.append(batch([2]), Ack::Appended);
-    assert!(matches!(second.refusal(), Some(AppendError::Busy)));
-    assert!(producer.skip() && !producer.skip());
-    let third = producer.append(batch([3]), Ack::Appended);
-    assert!(matches!(third.refusal(), Some(AppendError::Busy)), "the mailbox is still full");
 }
 
 #[test]

@@ -99,14 +99,10 @@ fn blocking_calls_on_a_shards_own_thread_are_errors_and_do_nothing() {
         let shards = start_with_partitions(&sim, 1, 1).await;
         let client = shards.client(&ClientLimits::default());
         assert!(ShardThread::is_current(), "a shard runs on this thread");
-        assert!(matches!(
-            client.append_blocking(id(0), batch([1]), Ack::Appended),
-            Err(AppendError::OnShard)
-        ));
-        assert!(matches!(client.flush_blocking(id(0), Ack::Durable), Err(AppendError::OnShard)));
-        assert!(matches!(client.poll_blocking(id(0), query_from(0)), Err(PollError::OnShard)));
-        assert!(matches!(client.watermarks_blocking(id(0)), Err(PollError::OnShard)));
+        let sent = client.producer(id(0)).send(batch([1]), Ack::Appended).wait();
+        assert!(matches!(sent, Err(AppendError::OnShard)));
         assert_eq!(client.in_flight(), (0, 0));
+        assert!(matches!(client.poll(id(0), query_from(0)).wait(), Err(PollError::OnShard)));
         // An append that was already queued proceeds, although waiting for it fails.
         let queued = client.append(id(0), batch([2]), Ack::Appended);
         assert!(matches!(queued.wait(), Err(AppendError::OnShard)));

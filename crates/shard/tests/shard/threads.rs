@@ -86,16 +86,16 @@ fn produce_and_count_busy_errors(
     producer_id: u64,
     batch_count: u64,
 ) -> u64 {
-    let mut producer = client.producer(id(partition));
     let (mut calls, mut busy) = (Vec::new(), 0);
     let mut last = None;
     for n in 0..batch_count {
-        let mut call = producer.append(batch([producer_id << 32 | n]), Ack::Appended);
+        let append = || client.append(id(partition), batch([producer_id << 32 | n]), Ack::Appended);
+        let mut call = append();
         while let Some(error) = call.refusal() {
             assert!(matches!(error, AppendError::Busy), "{error}");
             busy += 1;
             thread::yield_now();
-            call = producer.retry().unwrap();
+            call = append();
         }
         calls.push(call);
         if calls.len() == 16 || n == batch_count - 1 {
@@ -139,7 +139,7 @@ fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
     for partition in 0..2 {
         let mut offset = 0;
         loop {
-            let records = client.poll_blocking(id(partition), query_from(offset)).unwrap();
+            let records = client.poll(id(partition), query_from(offset)).wait().unwrap();
             if records.is_empty() {
                 break;
             }
@@ -173,14 +173,13 @@ fn calls_that_race_with_shutdown_all_complete() {
                     scope.spawn(move || {
                         let mut offsets = Vec::new();
                         loop {
-                            match client.append_blocking(id(0), batch([producer_id]), Ack::Appended)
-                            {
+                            match client.append(id(0), batch([producer_id]), Ack::Appended).wait() {
                                 Ok(done) => offsets.push(done.base_offset),
                                 Err(AppendError::Closed) => break,
                                 Err(error) => panic!("{error}"),
                             }
                             completed.send(()).unwrap();
-                            match client.poll_blocking(id(0), query_from(offsets.len() as u64)) {
+                            match client.poll(id(0), query_from(offsets.len() as u64)).wait() {
                                 Ok(_) | Err(PollError::Closed) => {}
                                 Err(error) => panic!("{error}"),
                             }

@@ -75,7 +75,6 @@ async fn flush(world: &World, partition: usize, rng: &mut Rng) {
         AppendOutcome::StorageFull(_)
         | AppendOutcome::SegmentCreationFailed(_)
         | AppendOutcome::OffsetsUnreadable(_)
-        | AppendOutcome::OutOfTurn
         | AppendOutcome::OtherIncarnation(_)
         | AppendOutcome::Bug(_) => false,
     };

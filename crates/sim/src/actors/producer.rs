@@ -5,7 +5,7 @@ use std::future::Future;
 use std::rc::Rc;
 
 use corelog_io::sim::Rng;
-use corelog_shard::Producer;
+use corelog_shard::{AppendCall, AppendError, Client, PartitionId};
 use corelog_storage::{Ack, Appended};
 
 use super::ActorSet;
@@ -25,7 +25,7 @@ pub(super) async fn produce(
     mut rng: Rng,
 ) {
     let params = world.params.partition(partition).clone();
-    let mut producer: Option<Producer> = None;
+    let mut pinned = None;
     for _ in 0..params.appends {
         world.sleep_randomly(&mut rng, params.max_pause_us).await;
         if world.actors_should_stop.get() {
@@ -37,7 +37,8 @@ pub(super) async fn produce(
         };
         if params.access_path == AccessPath::Producer {
             let task_world = Rc::clone(&world);
-            let kept = producer.get_or_insert_with(|| handle.producer().expect("it has a client"));
+            let kept =
+                pinned.get_or_insert_with(|| handle.pinned_client().expect("it has a client"));
             append_with_retries(&task_world, partition, kept, &actors, &mut rng).await;
             continue;
         }
@@ -78,11 +79,11 @@ fn append(
     (batch_number, handle.append(bytes, ack))
 }
 
-/// Appends one batch through a `Producer`, retrying until the shard accepts it.
+/// Appends one batch through a client, retrying until the shard accepts it.
 async fn append_with_retries(
     world: &Rc<World>,
     partition: usize,
-    producer: &mut Producer,
+    (client, id): &(Client, PartitionId),
     actors: &ActorSet,
     rng: &mut Rng,
 ) {
@@ -94,19 +95,14 @@ async fn append_with_retries(
         "p{partition} batch {batch_number} ({} bytes) in turn for {ack:?}",
         bytes.len()
     ));
-    let response = producer.append(bytes.clone(), ack);
-    if !producer.is_behind() {
+    let is_busy = |call: &AppendCall| matches!(call.refusal(), Some(AppendError::Busy));
+    let response = client.append(*id, bytes.clone(), ack);
+    if !is_busy(&response) {
         return spawn_response_check(world, partition, batch_number, response, actors);
     }
     record_append_outcome(world, partition, batch_number, classify_shard_append(response.await));
-    // Until the refused batch is retried, any other append must fail with `OutOfTurn`.
-    let late = producer.append(bytes, ack).await;
-    match classify_shard_append(late) {
-        AppendOutcome::OutOfTurn => world.record_coverage(Probe::OutOfTurn),
-        other => world.fail(format!("a producer that is behind took an append: {other:?}")),
-    }
     let mut pause_us = 200;
-    while producer.is_behind() && !world.actors_should_stop.get() {
+    while !world.actors_should_stop.get() {
         world.sleep_us(pause_us).await;
         pause_us = (pause_us * 2).min(10_000);
         // Do not retry while the partition is being opened. The shard would queue the append and
@@ -118,8 +114,8 @@ async fn append_with_retries(
         // Each retry gets a new position in the call order, because other producers' appends may
         // precede it by now.
         world.partitions[partition].oracle.borrow_mut().record_retry(batch_number);
-        let Some(response) = producer.retry() else { break };
-        if !producer.is_behind() {
+        let response = client.append(*id, bytes.clone(), ack);
+        if !is_busy(&response) {
             return spawn_response_check(world, partition, batch_number, response, actors);
         }
         record_append_outcome(
@@ -129,14 +125,13 @@ async fn append_with_retries(
             classify_shard_append(response.await),
         );
     }
-    producer.skip();
 }
 
 fn spawn_response_check(
     world: &Rc<World>,
     partition: usize,
     batch_number: usize,
-    response: corelog_shard::AppendCall,
+    response: AppendCall,
     actors: &ActorSet,
 ) {
     let task_world = Rc::clone(world);
@@ -196,7 +191,6 @@ pub(crate) fn record_append_outcome(
             world.record_coverage(Probe::Busy);
             (oracle.record_refusal(batch_number), true)
         }
-        AppendOutcome::OutOfTurn => (oracle.record_refusal(batch_number), false),
         AppendOutcome::Poisoned(cause) => {
             world.record_coverage(Probe::Poisoned);
             part.poisoned.set(true);

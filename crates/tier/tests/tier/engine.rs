@@ -43,9 +43,8 @@ fn a_log_ten_times_its_local_limit_reads_back_by_offset_and_time_across_a_restar
     let (engine, client) = open();
     assert!(engine.opened().not_clean.is_empty());
     for offset in [399, 0, 35, 36, 200] {
-        let records = client
-            .poll_blocking(PARTITION, Poll::timestamp(times[offset]).max_messages(1))
-            .unwrap();
+        let records =
+            client.poll(PARTITION, Poll::timestamp(times[offset]).max_messages(1)).wait().unwrap();
         assert_eq!(records.first_offset(), Some(offset as u64));
     }
     std::thread::scope(|scope| {
@@ -103,7 +102,7 @@ fn a_size_limit_counts_both_local_and_uploaded_segments() {
         append(&client, PARTITION, 4 * segment..4 * segment + 4, 1);
         wait_for_evicted_segments(&client, segment);
     }
-    let start = || client.watermarks_blocking(PARTITION).unwrap().start();
+    let start = || client.watermarks(PARTITION).wait().unwrap().start();
     let retained = || (start(), fixture.object_keys(fixture.incarnations_in_bucket()[0]));
     until("retention", retained, |(start, keys)| *start >= 16 && keys.len() <= 7);
     assert_messages(&client, PARTITION, start()..32, 1);
@@ -120,11 +119,11 @@ fn journaled_batches_of_slow_partitions_are_sealed_by_age_and_uploaded() {
     let ids = || (0..40).map(|partition| PartitionId { partition, ..PARTITION });
     for id in ids() {
         let batch = BatchBuilder::build([Message::new(&id.partition.to_le_bytes())]).unwrap();
-        client.append_blocking(id, batch, Ack::Durable).unwrap();
+        client.append(id, batch, Ack::Durable).wait().unwrap();
     }
     wait_for_evicted_segments(&client, 40);
     for id in ids() {
-        let records = client.poll_blocking(id, Poll::first()).unwrap();
+        let records = client.poll(id, Poll::first()).wait().unwrap();
         assert_eq!(records.iter().next().unwrap().unwrap().payload(), id.partition.to_le_bytes());
     }
 }

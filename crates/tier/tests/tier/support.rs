@@ -130,7 +130,7 @@ pub(crate) fn payload(offset: u64, writer_id: u64) -> Vec<u8> {
 pub(crate) fn append(client: &Client, id: PartitionId, offsets: Range<u64>, writer_id: u64) {
     for offset in offsets {
         let batch = BatchBuilder::build([Message::new(&payload(offset, writer_id))]).unwrap();
-        assert_eq!(client.append_blocking(id, batch, Ack::Written).unwrap().base_offset, offset);
+        assert_eq!(client.append(id, batch, Ack::Written).wait().unwrap().base_offset, offset);
     }
 }
 
@@ -138,7 +138,7 @@ pub(crate) fn append(client: &Client, id: PartitionId, offsets: Range<u64>, writ
 pub(crate) fn append_until_fenced(client: &Client, id: PartitionId, offsets: Range<u64>) {
     for offset in offsets {
         let batch = BatchBuilder::build([Message::new(&payload(offset, 1))]).unwrap();
-        if let Err(error) = client.append_blocking(id, batch, Ack::Written) {
+        if let Err(error) = client.append(id, batch, Ack::Written).wait() {
             return assert!(error.to_string().contains("tier take-over"), "{error}");
         }
     }
@@ -156,7 +156,8 @@ pub(crate) fn assert_messages(
         && next < offsets.end
     {
         let records = client
-            .poll_blocking(id, Poll::offset(next).max_messages((offsets.end - next) as u32))
+            .poll(id, Poll::offset(next).max_messages((offsets.end - next) as u32))
+            .wait()
             .unwrap();
         assert!(!records.is_empty(), "nothing at {next}");
         for (offset, record) in (next..).zip(records.iter().map(Result::unwrap)) {
@@ -172,7 +173,7 @@ pub(crate) fn assert_messages(
 
 /// The sum of a counter over the shards.
 pub(crate) fn sum_tier_counter(client: &Client, counter: impl Fn(TierStats) -> u64) -> u64 {
-    client.totals_blocking().unwrap().shards.iter().map(|shard| counter(shard.tier.unwrap())).sum()
+    client.totals().wait().unwrap().shards.iter().map(|shard| counter(shard.tier.unwrap())).sum()
 }
 
 #[track_caller]
@@ -196,5 +197,5 @@ pub(crate) fn wait_for_catalog_upload(client: &Client) {
 }
 
 pub(crate) fn tier_status(client: &Client) -> TierStatus {
-    client.totals_blocking().unwrap().tier.unwrap()
+    client.totals().wait().unwrap().tier.unwrap()
 }

@@ -44,7 +44,7 @@ fn verify_data_and_detect_unconfirmed_owner(
     assert_eq!(client.offset(PARTITION, consumer).wait().unwrap(), Some(3));
     for partition in 0..2 {
         let records =
-            client.poll_blocking(PartitionId { partition, ..PARTITION }, Poll::first()).unwrap();
+            client.poll(PartitionId { partition, ..PARTITION }, Poll::first()).wait().unwrap();
         let payloads: Vec<_> =
             records.iter().map(|record| record.unwrap().payload().to_vec()).collect();
         let sent: Vec<_> = (0..messages)
@@ -104,7 +104,7 @@ fn format_7_keeps_the_start_of_a_trimmed_log_locally_and_in_the_bucket() {
         let (_engine, client) = open_with_client(fixture.builder(name).tier(tier));
         [0, 1].map(|partition| {
             let id = PartitionId { partition, ..PARTITION };
-            let records = Vec::from_iter(client.poll_blocking(id, Poll::first()).unwrap());
+            let records = Vec::from_iter(client.poll(id, Poll::first()).wait().unwrap());
             let offsets = records.into_iter().map(Result::unwrap).map(|record| {
                 let payload = format!("orders/{partition}/{}", record.offset());
                 assert_eq!(record.payload(), payload.as_bytes());

@@ -59,7 +59,7 @@ fn a_poll_that_may_not_skip_a_hole_says_that_messages_are_missing() {
     let dir = repaired_directory();
     let engine = Engine::builder(dir.path()).shards(1).on_gap(OnGap::Fail).open().unwrap();
     let id = engine.topic("shop", "orders").unwrap().id().unwrap();
-    let error = engine.client().poll_blocking(id, Poll::offset(2)).unwrap_err();
+    let error = engine.client().poll(id, Poll::offset(2)).wait().unwrap_err();
     let text = error.to_string();
     assert!(text.contains("messages are missing") && text.contains("offset 4"), "{text}");
 }

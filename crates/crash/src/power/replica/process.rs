@@ -165,7 +165,7 @@ fn check_backup(
 fn read_log(client: &Client) -> BoxResult<LogState> {
     let log = client.log(PARTITION);
     let bounds = log.bounds().wait()?;
-    if !client.poll_blocking(PARTITION, Poll::first())?.is_empty() {
+    if !client.poll(PARTITION, Poll::first()).wait()?.is_empty() {
         return Err("a poll sees messages that were not made visible".into());
     }
     let mut found = LogState { start: bounds.start, ids: Vec::new(), durable: bounds.end };

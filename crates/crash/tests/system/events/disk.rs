@@ -18,7 +18,7 @@ fn fail_with_errno_rule(op: Op, kind: FileRole, errno: i32) -> Rule {
 }
 
 fn append(client: &Client, len: usize, ack: Ack) -> Result<(), AppendError> {
-    client.append_blocking(PARTITION, batch(len), ack).map(drop)
+    client.append(PARTITION, batch(len), ack).wait().map(drop)
 }
 
 /// The failure is logged at once, although no caller waits for the write.
@@ -40,16 +40,16 @@ fn a_failed_write_is_logged_even_if_no_caller_waits_for_it() {
         poisoned.field_equals("path", segment_path(&mounted.data_dir, 0).to_str().expect("UTF-8")),
         "{poisoned:?}"
     );
-    let totals = client.totals_blocking().expect("the engine runs");
+    let totals = client.totals().wait().expect("the engine runs");
     assert_eq!((totals.shards[0].poisoned, totals.shards[0].counts.faults), (1, 1));
     mounted.disk.clear_faults();
 
-    client.reopen_partition_blocking(PARTITION).expect("writes work again");
+    client.reopen_partition(PARTITION).wait().expect("writes work again");
     let recovered = await_event(&mounted.data_dir, "partition_recovered");
     assert!(
         recovered.field_equals("reopened", "true") && recovered.field_equals("read_only", "false")
     );
-    let totals = client.totals_blocking().expect("the engine runs");
+    let totals = client.totals().wait().expect("the engine runs");
     assert_eq!((totals.shards[0].poisoned, totals.shards[0].counts.faults), (0, 1));
     engine.close_blocking().expect("nothing is wrong any more");
 }
@@ -62,10 +62,7 @@ fn a_failed_sync_and_the_following_unclean_shutdown_are_logged() {
     append(&client, 100, Ack::Durable).expect_err("the sync fails");
     let poisoned = await_event(&mounted.data_dir, "partition_poisoned");
     assert!(poisoned.field_equals("op", "sync"), "{poisoned:?}");
-    assert_eq!(
-        client.totals_blocking().expect("the engine runs").shards[0].counts.append_errors,
-        1
-    );
+    assert_eq!(client.totals().wait().expect("the engine runs").shards[0].counts.append_errors, 1);
     mounted.disk.clear_faults();
     let closed = engine.close_blocking();
     let Err(closed @ CloseError::Incomplete { .. }) = closed else { panic!("{closed:?}") };
@@ -101,7 +98,7 @@ fn a_full_disk_and_its_recovery_are_each_logged_once() {
     append(&client, 900_000, Ack::Written).expect("there is room again");
     await_event(&mounted.data_dir, "storage_back");
     assert_eq!(events_named(&mounted.data_dir, "storage_back").len(), 1);
-    let totals = client.totals_blocking().expect("the engine runs");
+    let totals = client.totals().wait().expect("the engine runs");
     let counts = totals.shards[0].counts;
     assert_eq!((counts.batches, counts.append_errors, counts.faults), (2, 3, 0));
     engine.close_blocking().expect("nothing is wrong");
@@ -153,7 +150,7 @@ fn slow_and_hung_writes_are_logged() {
     assert!(found.field_equals("hung", "false"), "{found:?}");
     assert!(found.has_plausible_duration(), "{found:?}");
     assert!(found.field_equals("position", "0") && found.field_equals("shard", "0"), "{found:?}");
-    assert!(client.totals_blocking().expect("the engine runs").io[0].slow >= 1);
+    assert!(client.totals().wait().expect("the engine runs").io[0].slow >= 1);
 
     mounted.disk.inject_faults(&[Rule::new(
         Op::Write,
@@ -168,7 +165,7 @@ fn slow_and_hung_writes_are_logged() {
     );
     assert!((1000..60_000).contains(&hangs.numeric_field("since_ms")), "{hangs:?}");
     assert!(hangs.field_equals("position", "0") && hangs.field_equals("shard", "0"), "{hangs:?}");
-    let io = || client.totals_blocking().expect("the engine runs").io[0];
+    let io = || client.totals().wait().expect("the engine runs").io[0];
     until("only the held write is in flight", io, |io| (io.hanging, io.under_way) == (1, 1));
     mounted.disk.clear_faults();
     held.wait().expect("the write completes once released");

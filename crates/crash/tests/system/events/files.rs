@@ -36,10 +36,10 @@ fn recovery_of_an_unclosed_log_is_logged_with_its_statistics() {
     let dir = temp_dir();
     let data = dir.path().join("data");
     let (engine, client) = open_with_topic(builder(&data));
-    client.append_blocking(PARTITION, batch(100), Ack::Durable).expect("it fits");
+    client.append(PARTITION, batch(100), Ack::Durable).wait().expect("it fits");
     let (manifest, older) = (partition_dir(&data).join("manifest"), dir.path().join("older"));
     fs::copy(&manifest, &older).expect("it is there");
-    client.append_blocking(PARTITION, batch(5_000), Ack::Durable).expect("it fits");
+    client.append(PARTITION, batch(5_000), Ack::Durable).wait().expect("it fits");
     engine.close_blocking().expect("nothing is wrong");
     fs::copy(&older, &manifest).expect("a copy");
     let engine = builder(&data).open().expect("the engine opens");
@@ -60,7 +60,7 @@ fn damage_below_the_durable_mark_is_logged_with_its_position() {
     let data = dir.path().join("data");
     let (engine, client) = open_with_topic(builder(&data));
     for _ in 0..2 {
-        client.append_blocking(PARTITION, batch(5_000), Ack::Durable).expect("it fits");
+        client.append(PARTITION, batch(5_000), Ack::Durable).wait().expect("it fits");
     }
     engine.close_blocking().expect("nothing is wrong");
     let file = OpenOptions::new().write(true).open(segment_path(&data, 0)).expect("it is there");
@@ -83,7 +83,7 @@ fn damage_found_at_startup_and_by_a_poll_is_logged() {
     let data = dir.path().join("data");
     let (engine, client) = open_with_topic(builder(&data));
     for _ in 0..5 {
-        client.append_blocking(PARTITION, batch(300_000), Ack::Durable).expect("it fits");
+        client.append(PARTITION, batch(300_000), Ack::Durable).wait().expect("it fits");
     }
     engine.close_blocking().expect("nothing is wrong");
     // Damage the second batch of the sealed segment, and both slots of the manifest.
@@ -106,7 +106,7 @@ fn damage_found_at_startup_and_by_a_poll_is_logged() {
     assert!(recovered.field_equals("reopened", "false"));
     assert_matches_open_report(&recovered, &engine);
     let client = engine.client();
-    client.poll_blocking(PARTITION, Poll::offset(1)).expect_err("it is damaged");
+    client.poll(PARTITION, Poll::offset(1)).wait().expect_err("it is damaged");
     let read = await_event(&data, "damage_read");
     assert!(read.field_equals("what", "corrupt") && read.field_equals("segment", "0"), "{read:?}");
     let position = batch(300_000).len() as u64;
@@ -115,7 +115,7 @@ fn damage_found_at_startup_and_by_a_poll_is_logged() {
         "{read:?}"
     );
     assert!(read.field_contains("error", &position.to_string()), "{read:?}");
-    let counts = client.totals_blocking().expect("the engine runs").shards[0].counts;
+    let counts = client.totals().wait().expect("the engine runs").shards[0].counts;
     assert_eq!((counts.poll_errors, counts.corrupt_reads), (1, 1));
     drop(engine);
 }
@@ -129,7 +129,7 @@ fn an_altered_tail_and_intact_batches_after_a_torn_one_are_quarantined_and_logge
         let data = dir.path().join(name);
         let (engine, client) = open_with_topic(builder(&data));
         for _ in 0..batches {
-            client.append_blocking(PARTITION, batch(5_000), Ack::Durable).expect("it fits");
+            client.append(PARTITION, batch(5_000), Ack::Durable).wait().expect("it fits");
         }
         engine.close_blocking().expect("nothing is wrong");
         data
@@ -158,7 +158,7 @@ fn an_altered_tail_and_intact_batches_after_a_torn_one_are_quarantined_and_logge
 fn a_partition_that_fails_to_open_is_logged() {
     let mounted = mount_disk();
     let (engine, client) = open_with_topic(builder(&mounted.data_dir));
-    client.append_blocking(PARTITION, batch(100), Ack::Durable).expect("it fits");
+    client.append(PARTITION, batch(100), Ack::Durable).wait().expect("it fits");
     drop(client);
     engine.close_blocking().expect("nothing is wrong");
     let refused = Rule::new(Op::Open, FileRole::Log, FaultResponse::Errno(libc::EACCES));
@@ -170,12 +170,9 @@ fn a_partition_that_fails_to_open_is_logged() {
     assert_eq!(await_event(&mounted.data_dir, "engine_opened").numeric_field("not_clean"), 0);
     assert_eq!(events_named(&mounted.data_dir, "engine_opened")[1].numeric_field("not_clean"), 1);
     assert_eq!(events_named(&mounted.data_dir, "engine_opened")[1].numeric_field("partitions"), 0);
-    assert_eq!(
-        engine.client().totals_blocking().expect("the engine runs").shards[0].failed.len(),
-        1
-    );
+    assert_eq!(engine.client().totals().wait().expect("the engine runs").shards[0].failed.len(), 1);
     mounted.disk.clear_faults();
-    engine.client().reopen_partition_blocking(PARTITION).expect("it can be opened now");
+    engine.client().reopen_partition(PARTITION).wait().expect("it can be opened now");
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -211,7 +208,7 @@ fn a_locked_segment_file_is_logged_only_if_the_lock_is_not_released_during_start
 fn unreadable_consumer_offsets_and_their_recovery_are_logged() {
     let mounted = mount_disk();
     let (engine, client) = open_with_topic(builder(&mounted.data_dir));
-    client.append_blocking(PARTITION, batch(100), Ack::Durable).expect("it fits");
+    client.append(PARTITION, batch(100), Ack::Durable).wait().expect("it fits");
     let me = ConsumerKey::numbered(7);
     client.store_offset(PARTITION, me, 0, Ack::Durable).wait().expect("it is there");
     drop(client);
@@ -228,10 +225,11 @@ fn unreadable_consumer_offsets_and_their_recovery_are_logged() {
     assert!(events_named(&mounted.data_dir, "offsets_read").is_empty());
     let client = engine.client();
     client
-        .append_blocking(PARTITION, batch(100), Ack::Durable)
+        .append(PARTITION, batch(100), Ack::Durable)
+        .wait()
         .expect_err("it might count as consumed");
     mounted.disk.clear_faults();
     assert!(await_event(&mounted.data_dir, "offsets_read").field_equals("damaged", "false"));
-    client.append_blocking(PARTITION, batch(100), Ack::Durable).expect("the offsets are loaded");
+    client.append(PARTITION, batch(100), Ack::Durable).wait().expect("the offsets are loaded");
     engine.close_blocking().expect("nothing is wrong");
 }

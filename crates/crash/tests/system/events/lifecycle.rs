@@ -37,7 +37,7 @@ fn a_healthy_engine_logs_its_lifecycle_events() {
     }
 
     for _ in 0..3 {
-        client.append_blocking(PARTITION, batch(600_000), Ack::Durable).expect("it fits");
+        client.append(PARTITION, batch(600_000), Ack::Durable).wait().expect("it fits");
     }
     let sealed = await_event(&data, "segment_sealed");
     assert!(sealed.field_equals("segment", "0") && sealed.field_equals("next", "2"), "{sealed:?}");
@@ -109,7 +109,7 @@ fn a_task_panic_on_a_shard_is_logged_once() {
     );
     until(
         "one panic",
-        || client.totals_blocking().expect("the engine runs").panics,
+        || client.totals().wait().expect("the engine runs").panics,
         |panics| *panics == 1,
     );
     assert_eq!(events_named(&data, "task_panicked").len(), 1);

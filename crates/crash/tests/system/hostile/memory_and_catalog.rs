@@ -40,7 +40,7 @@ fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
         calls.push(call);
         if nth % 64 == 0 {
             let batch = generator.batch(free, BatchKey::new(0, 0, nth));
-            let appended = engine.client().append_blocking(free, batch, Ack::Durable);
+            let appended = engine.client().append(free, batch, Ack::Durable).wait();
             match appended {
                 Ok(_) => {}
                 // Cloned clients share their limits, so this partition's appends are rejected too.
@@ -52,7 +52,7 @@ fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
             break;
         }
     }
-    let memory = client.stats_blocking().expect("shards answer").memory;
+    let memory = client.stats().wait().expect("shards answer").memory;
     assert!(memory.iter().all(|shard| shard.write_bytes <= limits.write_bytes), "{memory:?}");
     mounted.disk.clear_faults();
     let (mut stored, mut busy) = (0, 0);

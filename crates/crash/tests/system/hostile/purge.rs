@@ -25,7 +25,7 @@ fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
         let generator = BatchGenerator::new(7);
         let append = |client: &Client, nth| {
             let batch = generator.batch(id, BatchKey::new(0, 0, nth));
-            client.append_blocking(id, batch, Ack::Durable)
+            client.append(id, batch, Ack::Durable).wait()
         };
         let offsets: Vec<_> =
             (0..20).map(|nth| append(&client, nth).expect("it fits").base_offset).collect();
@@ -41,7 +41,7 @@ fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
         let assert_purged = |client: &Client, what: &str| {
             let stored = client.offset(id, consumer).wait();
             assert!(!matches!(stored, Ok(Some(_))), "{op:?}, {what}: {stored:?}");
-            let served = client.poll_blocking(id, Poll::next(consumer));
+            let served = client.poll(id, Poll::next(consumer)).wait();
             assert!(served.is_err() || served.is_ok_and(|got| got.is_empty()), "{op:?}, {what}");
         };
         assert_purged(&client, "in trouble");
@@ -56,7 +56,7 @@ fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
                 assert_purged(&client, "opened again");
                 assert_eq!(append(&client, 90).expect("it is open").base_offset, 0, "{op:?}");
             }
-            let served = client.poll_blocking(id, Poll::next(consumer)).expect("it is open");
+            let served = client.poll(id, Poll::next(consumer)).wait().expect("it is open");
             assert_eq!(served.first_offset(), Some(0), "{op:?}: no message is skipped");
             engine.close_blocking().expect("nothing is wrong");
         }

@@ -312,7 +312,7 @@ fn an_append_whose_sync_fails_is_not_acknowledged() {
     let id = PartitionId::new(0, NO_FSYNC_TOPIC, 0);
     let generator = BatchGenerator::new(9);
     let append =
-        |nth, ack| client.append_blocking(id, generator.batch(id, BatchKey::new(0, 0, nth)), ack);
+        |nth, ack| client.append(id, generator.batch(id, BatchKey::new(0, 0, nth)), ack).wait();
     append(0, Ack::Durable).expect("the disk is healthy");
     mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Fdatasync, FileRole::Log, libc::EIO)]);
     append(1, Ack::Written).expect("nothing is synced for it");
@@ -323,7 +323,7 @@ fn an_append_whose_sync_fails_is_not_acknowledged() {
     // not prove that the failed sync's data is durable.
     mounted.disk.clear_faults();
     append(3, Ack::Durable).expect_err("the partition waits to be reopened");
-    let report = client.reopen_partition_blocking(id).expect("the disk is healthy again");
+    let report = client.reopen_partition(id).wait().expect("the disk is healthy again");
     assert!(report.damage.is_empty(), "{report:?}");
     append(4, Ack::Durable).expect("it goes on");
     engine.close_blocking().expect("nothing is wrong");

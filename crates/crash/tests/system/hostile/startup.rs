@@ -63,10 +63,10 @@ fn verify_log(client: &Client, id: PartitionId, history: &mut History) -> Result
         history.start_log_verification(id, 0).map_err(|violation| violation.to_string())?;
     loop {
         let next = verifier.next_offset();
-        let records = match client.poll_blocking(id, Poll::offset(next)) {
+        let records = match client.poll(id, Poll::offset(next)).wait() {
             Ok(records) => records,
             Err(PollError::Storage(Corrupt { resume_offset: Some(resume), .. })) => {
-                let rest = client.poll_blocking(id, Poll::offset(resume));
+                let rest = client.poll(id, Poll::offset(resume)).wait();
                 if !rest.map_err(|error| error.to_string())?.is_empty() {
                     return Err(format!("batches at {resume}, which nobody has appended"));
                 }

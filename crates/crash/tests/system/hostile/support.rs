@@ -84,7 +84,7 @@ impl RunningEngine {
     pub(crate) fn stop_and_verify(self, dir: &std::path::Path, expect_clean_restart: bool) {
         let RunningEngine { engine, traffic, .. } = self;
         let histories = traffic.stop().unwrap_or_else(|violation| panic!("{violation}"));
-        let stats = engine.client().stats_blocking().expect("shards answer");
+        let stats = engine.client().stats().wait().expect("shards answer");
         assert_eq!((stats.panics, stats.panic), (0, None));
         let closed = engine.close_blocking();
         assert!(closed.is_ok() || !expect_clean_restart, "{closed:?}");

@@ -40,7 +40,7 @@ fn wait_until_copied(dir: &Path, segment: u64) {
 }
 
 fn damaged_segments(client: &Client) -> usize {
-    client.stats_blocking().unwrap().shards.iter().map(|it| it.damaged_segments).sum()
+    client.stats().wait().unwrap().shards.iter().map(|it| it.damaged_segments).sum()
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn a_backup_names_and_records_segments_that_vanish_before_or_while_it_runs() {
         let data = dir.join("data");
         let (_engine, client) = open_with_topic(&data, 1, small_segments_config());
         for tag in 0..22 {
-            client.append_blocking(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Durable).unwrap();
+            client.append(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Durable).wait().unwrap();
         }
         let stalled = is_during_backup.then(|| start_stalled_backup(&client, &dir));
         fs::remove_file(segment_path(&data, 4)).unwrap();
@@ -180,7 +180,7 @@ fn a_backup_protects_nothing_while_it_waits_for_the_repair_of_damage_that_it_fou
     let dir = fresh_dir("backup_slow_repair");
     let (_engine, client) = open_with_topic(&dir.join("data"), 1, small_segments_config());
     for tag in 0..10 {
-        client.append_blocking(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Durable).unwrap();
+        client.append(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Durable).wait().unwrap();
     }
     let source = Arc::new(SilentSource::default());
     client.log(PARTITION).set_repair_source(Some(source.clone())).wait().unwrap();
@@ -204,7 +204,7 @@ fn only_a_state_machine_overtakes_a_backup_to_open_a_failed_partition() {
         fs::write(&obstacle, "in the way").unwrap();
         client.catalog().add_partitions(0, 0, 1).wait().unwrap_err();
         fs::remove_file(&obstacle).unwrap();
-        let reopened = client.reopen_partition_blocking(failed);
+        let reopened = client.reopen_partition(failed).wait();
         drop(stall);
         match (is_state_machine, reopened, backup.wait()) {
             (true, Ok(_), Err(BackupError::Overtaken)) | (false, Err(_), Ok(_)) => {}

@@ -25,11 +25,11 @@ fn create_partitions(client: &Client) {
 }
 
 fn append(client: &Client, id: PartitionId, len: usize) {
-    client.append_blocking(id, tagged_batch(0, 1, len), Ack::Appended).unwrap();
+    client.append(id, tagged_batch(0, 1, len), Ack::Appended).wait().unwrap();
 }
 
 fn end_offset(client: &Client, id: PartitionId) -> u64 {
-    client.watermarks_blocking(id).unwrap().appended()
+    client.watermarks(id).wait().unwrap().appended()
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn a_backup_of_a_busy_worker_holds_no_commit_without_its_append() {
         let (_engine, client) = open_engine(builder(&dir.join("data"), 2));
         create_partitions(&client);
         let [results, audit, jobs] = [0, PARTITIONS - 2, PARTITIONS - 1].map(nth_partition);
-        client.append_blocking(jobs, tagged_batch(0, JOBS, 1), Ack::Durable).unwrap();
+        client.append(jobs, tagged_batch(0, JOBS, 1), Ack::Durable).wait().unwrap();
         let is_done = AtomicBool::new(false);
         let backup = thread::scope(|scope| {
             scope.spawn(|| {
@@ -78,7 +78,7 @@ fn a_partition_that_is_flushed_late_is_backed_up_without_its_later_changes() {
         let late = [0, 3, 4].map(|len| (on_first_shard.next_back().unwrap(), len));
         for (id, len) in late {
             (0..len).for_each(|_| append(&client, id, 300_000));
-            client.flush_blocking(id, Ack::Durable).unwrap();
+            client.flush(id, Ack::Durable).wait().unwrap();
         }
         // The backup waits for the second shard after it has flushed `early`.
         let (release, held) = mpsc::channel::<()>();
@@ -90,7 +90,7 @@ fn a_partition_that_is_flushed_late_is_backed_up_without_its_later_changes() {
         has_entered.recv().unwrap();
         append(&client, early, 100);
         let backup = client.backup(dir.join("backup"));
-        until("the flush", || client.watermarks_blocking(early).unwrap().durable(), |it| *it == 1);
+        until("the flush", || client.watermarks(early).wait().unwrap().durable(), |it| *it == 1);
         append(&client, early, 100);
         for (id, _) in late {
             (0..6).for_each(|_| append(&client, id, 300_000));
@@ -105,7 +105,7 @@ fn a_partition_that_is_flushed_late_is_backed_up_without_its_later_changes() {
                 assert_eq!(end_offset(&copy, id), len);
                 assert_eq!(copy.offset(id, GROUP).wait().unwrap(), None);
                 append(&copy, id, 100);
-                copy.flush_blocking(id, Ack::Durable).unwrap();
+                copy.flush(id, Ack::Durable).wait().unwrap();
                 assert_eq!(poll_to_end(&copy, id, 0, 1 << 20).len() as u64, len + 1);
             }
         }

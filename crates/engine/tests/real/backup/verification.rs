@@ -18,7 +18,7 @@ fn segment_path(dir: &Path, segment: u64) -> PathBuf {
 fn open_three_segments(data: &Path) -> (Engine, Client) {
     let (engine, client) = open_with_topic(data, 1, small_segments_config());
     for tag in 0..11 {
-        client.append_blocking(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Durable).unwrap();
+        client.append(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Durable).wait().unwrap();
     }
     (engine, client)
 }
@@ -47,7 +47,7 @@ fn a_backup_names_flipped_bits_keeps_the_rest_and_fails() {
     fs::remove_file(marker).unwrap();
     let partial = builder(&backup, 1).open().unwrap();
     for offset in [0, 2, 3, 4, 7, 8, 10] {
-        let records = partial.client().poll_blocking(PARTITION, Poll::offset(offset)).unwrap();
+        let records = partial.client().poll(PARTITION, Poll::offset(offset)).wait().unwrap();
         assert_eq!(records.first_offset(), Some(offset));
     }
 }

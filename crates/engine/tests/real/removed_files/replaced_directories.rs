@@ -65,7 +65,7 @@ fn a_copy_in_place_of_a_directory_is_neither_read_nor_changed() {
         let replaced = Replaced::by_copy(&data, level);
         // ext4 lets the engine reach the original through its descriptor of the data directory.
         if !level.is_empty() {
-            assert_files_removed_error(client.poll_blocking(PARTITION, Poll::first()));
+            assert_files_removed_error(client.poll(PARTITION, Poll::first()).wait());
         }
         assert_files_removed_error(client.catalog().purge_topic(0, 0).wait());
         assert_files_removed_error(client.catalog().delete_topic(0, 0).wait());
@@ -82,7 +82,7 @@ fn a_copy_in_place_of_a_directory_is_neither_read_nor_changed() {
         engine.close_blocking().unwrap();
         let (engine, client) = reopen_and_assert_clean_shutdown(&data, 1);
         let replaced = Replaced::by_copy(&data, level);
-        let _ = client.append_blocking(PARTITION, tagged_batch(41, 1, 1), Ack::Durable);
+        let _ = client.append(PARTITION, tagged_batch(41, 1, 1), Ack::Durable).wait();
         let _ = engine.close_blocking();
         replaced.assert_untouched_and_move_back();
     }
@@ -109,7 +109,7 @@ fn a_first_send_creates_no_directory_in_a_bare_mount_point() {
     let (_engine, client) = open_with_partitions(journaled_builder(&data, 1), 2);
     append_tagged_batch(&client, PARTITION, 0);
     let replaced = Replaced::by_empty_dir(&data, "streams");
-    let send = || client.append_blocking(nth_partition(1), tagged_batch(0, 1, 1), Ack::Durable);
+    let send = || client.append(nth_partition(1), tagged_batch(0, 1, 1), Ack::Durable).wait();
     assert_files_removed_error(send());
     replaced.assert_untouched_and_move_back();
     until("a send after the return", send, Result::is_ok).unwrap();
@@ -150,9 +150,9 @@ fn a_volume_that_is_mounted_late_is_used_if_nothing_was_opened_without_it() {
     engine.close_blocking().unwrap();
     let replaced = Replaced::by_empty_dir(&data, "streams");
     let (_engine, client) = open_engine(builder(&data, 1));
-    client.poll_blocking(PARTITION, Poll::first()).unwrap_err();
+    client.poll(PARTITION, Poll::first()).wait().unwrap_err();
     replaced.assert_untouched_and_move_back();
-    client.reopen_partition_blocking(PARTITION).unwrap();
+    client.reopen_partition(PARTITION).wait().unwrap();
     assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
 }
 
@@ -169,7 +169,7 @@ fn after_a_start_without_the_volume_no_new_partition_uses_its_mount_point() {
     let create = || client.catalog().create_topic(0, "new", TopicConfig::default()).wait();
     let error = create().unwrap_err().to_string();
     assert!(error.contains("streams is empty"), "{error}");
-    client.append_blocking(nth_partition(1), tagged_batch(0, 1, 1), Ack::Durable).unwrap_err();
+    client.append(nth_partition(1), tagged_batch(0, 1, 1), Ack::Durable).wait().unwrap_err();
     assert_eq!(fs::read_dir(data.join("streams")).unwrap().count(), 1);
     client.catalog().delete_topic(0, 0).wait().unwrap();
     create().unwrap();

@@ -148,7 +148,7 @@ fn an_outdated_local_catalog_neither_applies_its_old_retention_nor_reuses_topic_
     client.catalog().create_topic("shop", "new", limited).wait().unwrap();
     let new = PartitionId { topic: 2, ..PARTITION };
     append(&client, new, 0..13, 1);
-    until("retention ran", || client.watermarks_blocking(new).unwrap().start(), |start| *start > 0);
+    until("retention ran", || client.watermarks(new).wait().unwrap().start(), |start| *start > 0);
     assert_messages(&client, PARTITION, 0..13, 1);
 }
 

@@ -68,7 +68,7 @@ fn served_offsets(builder: EngineBuilder) -> Vec<u64> {
         (open_with_client(builder.on_gap(OnGap::SkipRepaired)), Vec::new());
     loop {
         let next = offsets.last().map_or(0, |last| last + 1);
-        let records = client.poll_blocking(PARTITION, Poll::offset(next)).unwrap();
+        let records = client.poll(PARTITION, Poll::offset(next)).wait().unwrap();
         if records.is_empty() {
             append(&client, PARTITION, records.end_offset()..records.end_offset() + 1, 2);
             return offsets;

@@ -70,7 +70,7 @@ fn a_take_over_recovers_uploaded_messages_that_an_outdated_directory_expired_loc
                 .on_gap(OnGap::SkipRepaired),
         );
         assert_messages(&client, PARTITION, 0..end, 1);
-        let records = client.poll_blocking(PARTITION, Poll::offset(end)).unwrap();
+        let records = client.poll(PARTITION, Poll::offset(end)).wait().unwrap();
         assert_eq!(records.iter().next().unwrap().unwrap().offset(), next);
     }
 }
@@ -142,7 +142,7 @@ fn an_engine_opened_on_a_backup_refuses_appends_and_trims_until_it_takes_over_a_
         let builder = store.into_iter().fold(fixture.builder("backup"), |it, store| it.tier(store));
         let (_engine, client) = open_with_client(builder);
         let batch = BatchBuilder::build([Message::new(b"early")]).unwrap();
-        let error = client.append_blocking(PARTITION, batch, Ack::Written).unwrap_err().to_string();
+        let error = client.append(PARTITION, batch, Ack::Written).wait().unwrap_err().to_string();
         assert!(error.contains("is a backup"), "{error}");
         assert_trim_is_refused(&client);
         assert_messages(&client, PARTITION, 4..6, 1);

@@ -13,7 +13,7 @@ use crate::support::{PARTITION, append, assert_messages};
 
 #[track_caller]
 fn assert_log_is(client: &Client, offsets: Range<u64>) {
-    let first = client.poll_blocking(PARTITION, Poll::first()).unwrap().first_offset();
+    let first = client.poll(PARTITION, Poll::first()).wait().unwrap().first_offset();
     assert_eq!(first, Some(offsets.start));
     assert_messages(client, PARTITION, offsets, 1);
 }
@@ -48,7 +48,7 @@ fn a_backup_that_takes_over_adopts_the_later_trim_and_leaves_it_in_the_bucket() 
     upload_all(&fixture, "old");
     try_take_over(&fixture, "backup").unwrap();
     run_without_bucket(&fixture, "backup", |client| {
-        assert_eq!(client.watermarks_blocking(PARTITION).unwrap().start(), 2)
+        assert_eq!(client.watermarks(PARTITION).wait().unwrap().start(), 2)
     });
     restore(fixture.path("new"), &tier_with_users_file(&fixture)).unwrap();
     run_with_bucket(&fixture, "new", |client| assert_log_is(client, 2..6));

@@ -35,7 +35,7 @@ fn assert_hand_over_succeeds(partitions: u32, delay: Duration) {
     copy_path(&fixture, "running/catalog.redb", "catalog.redb");
     for id in used() {
         let batch = BatchBuilder::build([Message::new(id.to_string().as_bytes())]).unwrap();
-        client.append_blocking(id, batch, Ack::Durable).unwrap();
+        client.append(id, batch, Ack::Durable).wait().unwrap();
         client.store_offset(id, consumer_key(), 0, Ack::Durable).wait().unwrap();
     }
     std::fs::create_dir(fixture.path("old")).unwrap();
@@ -55,7 +55,7 @@ fn assert_hand_over_succeeds(partitions: u32, delay: Duration) {
     restore(fixture.path("new"), &tier_with_users_file(&fixture)).unwrap();
     let (_engine, client) = fixture.open("new");
     for id in used() {
-        let records = client.poll_blocking(id, Poll::first()).unwrap();
+        let records = client.poll(id, Poll::first()).wait().unwrap();
         assert_eq!(records.iter().next().unwrap().unwrap().payload(), id.to_string().as_bytes());
         assert_eq!(client.offset(id, consumer_key()).wait().unwrap(), Some(0));
     }

@@ -20,14 +20,14 @@ use crate::support::{
 #[track_caller]
 fn assert_append_is_refused(client: &Client) {
     let batch = BatchBuilder::build([Message::new(b"refused")]).unwrap();
-    let error = client.append_blocking(PARTITION, batch, Ack::Written).unwrap_err().to_string();
+    let error = client.append(PARTITION, batch, Ack::Written).wait().unwrap_err().to_string();
     assert!(error.contains("another data directory owns") && error.contains("tier take-over"));
 }
 
 #[track_caller]
 fn wait_until_appends_are_refused(client: &Client) {
     let condition = || {
-        let shards = client.stats_blocking().unwrap().shards;
+        let shards = client.stats().wait().unwrap().shards;
         let mut partitions = shards.iter().flat_map(|shard| &shard.partitions);
         partitions.next().unwrap().1.condition.to_string()
     };

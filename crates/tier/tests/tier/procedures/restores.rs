@@ -117,7 +117,7 @@ fn offsets_accepted_as_lost_are_still_skipped_after_a_hand_over_restore_or_take_
         let (_engine, client) = open_with_client(
             fixture.builder(name).tier(tier_with_users_file(&fixture)).on_gap(OnGap::SkipRepaired),
         );
-        let records = client.poll_blocking(PARTITION, Poll::offset(8)).expect(name);
+        let records = client.poll(PARTITION, Poll::offset(8)).wait().expect(name);
         assert_eq!(records.iter().next().unwrap().unwrap().offset(), 12, "{name}");
     }
 }
@@ -150,7 +150,7 @@ fn a_restore_refuses_a_new_directory_that_already_has_a_message() {
     until("refused", || client.tier_status_if_new().unwrap(), |it| it.needs_restore);
     create_orders_topic(&client, 1, 1 << 20);
     let batch = corelog::BatchBuilder::build([corelog::Message::new(b"kept")]).unwrap();
-    client.append_blocking(PARTITION, batch, Ack::Durable).unwrap();
+    client.append(PARTITION, batch, Ack::Durable).wait().unwrap();
     fs::create_dir(fixture.path("journaled")).unwrap();
     for part in ["new/journal", "new/tier-owner.new"] {
         super::copy_path(&fixture, part, "journaled");

@@ -144,7 +144,7 @@ fn a_take_over_refuses_diverged_logs_but_either_the_bucket_or_local_log_can_be_c
 fn a_take_over_includes_journaled_batches_when_comparing_the_local_log_with_the_bucket() {
     let send = |client: &Client, text: &str| {
         let batch = BatchBuilder::build([Message::new(text.as_bytes())]).unwrap();
-        client.append_blocking(PARTITION, batch, Ack::Durable).unwrap();
+        client.append(PARTITION, batch, Ack::Durable).wait().unwrap();
     };
     let fixture = fixture_with_backup();
     for name in ["backup", "old"] {
@@ -163,7 +163,7 @@ fn a_take_over_includes_journaled_batches_when_comparing_the_local_log_with_the_
     try_take_over(&fixture, "killed-old").unwrap();
     let (_engine, client) = upload_and_restore(&fixture, "killed-old");
     for (offset, text) in [(6, "old"), (7, "later")] {
-        let records = client.poll_blocking(PARTITION, Poll::offset(offset)).unwrap();
+        let records = client.poll(PARTITION, Poll::offset(offset)).wait().unwrap();
         assert_eq!(records.iter().next().unwrap().unwrap().payload(), text.as_bytes());
     }
 }

@@ -67,7 +67,7 @@ fn wait_until_all_expired(client: &Client) {
 #[track_caller]
 fn wait_for_reasons(client: &Client, expected: &[RetentionWait]) {
     let reasons = || {
-        let shards = client.totals_blocking().unwrap().shards;
+        let shards = client.totals().wait().unwrap().shards;
         let is_counted = |it: &_| shards.iter().any(|shard| shard.retention_waits.count(*it) > 0);
         Vec::from_iter(RetentionWait::ALL.iter().copied().filter(is_counted))
     };
@@ -186,7 +186,7 @@ fn accepts_append(fixture: &Fixture, name: &str) -> bool {
     let (_engine, client) = open_with_client(fixture.builder(name));
     assert_messages(&client, PARTITION, 4..6, 1);
     let batch = BatchBuilder::build([Message::new(b"next")]).unwrap();
-    let error = client.append_blocking(PARTITION, batch, Ack::Written).err();
+    let error = client.append(PARTITION, batch, Ack::Written).wait().err();
     error.inspect(|it| assert!(it.to_string().contains("is a backup"), "{it}")).is_none()
 }
 

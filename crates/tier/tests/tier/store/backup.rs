@@ -45,7 +45,7 @@ fn a_self_contained_backup_includes_the_evicted_segments_that_a_referring_one_om
 
     let (engine, copy) = open_with_client(fixture.builder("whole"));
     let times = assert_messages(&copy, PARTITION, 0..42, 1);
-    let records = copy.poll_blocking(PARTITION, Poll::timestamp(times[25])).unwrap();
+    let records = copy.poll(PARTITION, Poll::timestamp(times[25])).wait().unwrap();
     assert_eq!(records.iter().next().unwrap().unwrap().offset(), 25);
     append(&copy, PARTITION, 42..43, 2);
     engine.close_blocking().unwrap();
