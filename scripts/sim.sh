@@ -1,6 +1,6 @@
 #!/bin/sh
-# Runs the simulator on all CPUs, for MINUTES or for COUNT seeds in each of its four modes. Of the minutes, the
-# replica, journal and tiering modes each get a fifth.
+# Runs the simulator on all CPUs, for MINUTES or for COUNT seeds in each of its five modes. Of the minutes, the
+# replica, journal and tiering modes each get a fifth, and the truncation mode a tenth.
 # Seeds start at SEED. The default advances by a million per second, so that no run repeats the seeds of another.
 # Stops at the first seed that violates the contract, and prints the command that replays it.
 # CORELOG_SIM names a simulator that is already built.
@@ -36,7 +36,8 @@ run() {
         (cd "$(dirname "$0")/.." && cargo run --release --locked -q -p corelog-sim -- "$@")
     fi
 }
-run 0.4
+run 0.3
 run 0.2 --replica
 run 0.2 --journal
 run 0.2 --tier
+run 0.1 --truncate

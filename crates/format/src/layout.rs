@@ -343,12 +343,23 @@ pub mod manifest {
         Field::new(88, 8, "log_start", "u64", "the first retained offset of either tier");
     /// The zero padding of a version 2 slot.
     pub(crate) const RESERVED_V2: Field = Field::new(96, 4000, "reserved", "bytes", "zero");
-    /// The offset below which retained messages are deleted for readers. This field exists only in
-    /// version 3, where it follows `LOG_START`.
+    /// The offset below which retained messages are deleted for readers. This field exists from
+    /// version 3 on, and follows `LOG_START`.
     pub const VISIBLE_START: Field =
         Field::new(96, 8, "visible_start", "u64", "polls return no message below this offset");
     /// The zero padding of a version 3 slot.
     pub(crate) const RESERVED_V3: Field = Field::new(104, 3992, "reserved", "bytes", "zero");
+    /// The first of three fields that exist only in version 4, where they follow `VISIBLE_START`.
+    pub const TRUNCATED_AT: Field =
+        Field::new(104, 8, "truncated_at", "u64", "no batch before the last truncation is newer");
+    /// Whether the files have yet to be truncated.
+    pub const PENDING: Field =
+        Field::new(112, 8, "pending", "u64", "0: done; 1: at a batch's end; 2: inside a batch");
+    /// For a pending truncation inside a batch, the position of that batch in its segment.
+    pub const BATCH_POSITION: Field =
+        Field::new(120, 8, "batch_position", "u64", "where the batch that is being split begins");
+    /// The zero padding of a version 4 slot.
+    pub(crate) const RESERVED_V4: Field = Field::new(128, 3968, "reserved", "bytes", "zero");
     /// All fields of the slot, in byte order.
     pub const FIELDS: [Field; 13] = [
         super::slot_header::MAGIC,
@@ -374,6 +385,9 @@ pub mod manifest {
             Some(crate::manifest::TIERED_VERSION) => &[LOG_START, RESERVED_V2],
             Some(crate::manifest::VISIBLE_START_VERSION) => {
                 &[LOG_START, VISIBLE_START, RESERVED_V3]
+            }
+            Some(crate::manifest::TRUNCATION_VERSION) => {
+                &[LOG_START, VISIBLE_START, TRUNCATED_AT, PENDING, BATCH_POSITION, RESERVED_V4]
             }
             _ => &[RESERVED],
         };

@@ -85,7 +85,9 @@ pub use journal::{
     JournalHead, JournalRecord, JournalScan, JournalTear, journal_file_name,
     parse_journal_file_name, scan_journal,
 };
-pub use manifest::{Manifest, ManifestError, Mark, PartitionManifest, TieredManifest};
+pub use manifest::{
+    Manifest, ManifestError, Mark, PartitionManifest, PendingTruncation, TieredManifest, Truncation,
+};
 pub use names::{ACCEPT_LOSS, INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, QUARANTINE_DIR};
 pub use offset_file::{OffsetFile, OffsetFileError};
 pub use offset_record::{OFFSET_RECORD_LEN, OffsetRecord};

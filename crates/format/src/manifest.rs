@@ -1,4 +1,5 @@
-//! The partition's manifest: incarnation, first retained offset, visible start and the durable mark.
+//! The partition's manifest: incarnation, first retained offset, visible start, the durable mark
+//! and the last truncation.
 
 use crate::layout::{Field, manifest as at, slot_header};
 use crate::slots::{self, SLOT_LEN, Slot, SlotError, SlotRecord};
@@ -52,7 +53,7 @@ impl Manifest {
     ///
     /// # Errors
     /// `BothDamaged` if no slot is valid and at least one contains data. `UnknownVersion` if an
-    /// intact slot has a version other than 1 to 3, regardless of the other slot.
+    /// intact slot has a version other than 1 to 4, regardless of the other slot.
     pub fn pick(slot_a: &[u8], slot_b: &[u8]) -> Result<Option<(Manifest, Slot)>, ManifestError> {
         Ok(TieredManifest::pick(slot_a, slot_b)?.map(|(manifest, slot)| (manifest.local, slot)))
     }
@@ -73,6 +74,9 @@ pub(crate) const TIERED_VERSION: u32 = 2;
 /// The manifest version that adds `visible_start`. Releases that would serve the messages below it
 /// reject it.
 pub(crate) const VISIBLE_START_VERSION: u32 = 3;
+/// The manifest version that adds a [`Truncation`]. Releases that would replay the deleted batches
+/// from a journal reject it.
+pub(crate) const TRUNCATION_VERSION: u32 = 4;
 
 impl From<Manifest> for TieredManifest {
     fn from(local: Manifest) -> Self {
@@ -114,12 +118,41 @@ pub struct PartitionManifest {
     /// It may be inside a batch, and above the durable mark. A value up to `tiered.log_start` has no
     /// effect, and is read back as 0, unless [`TieredManifest::may_have_inferred_start`].
     pub visible_start: u64,
+    /// The last truncation, or the default value if there was none.
+    pub truncation: Truncation,
+}
+
+/// The record of a truncation that deletes messages which readers could see.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Truncation {
+    /// No batch from before the truncation has a later timestamp, and every later batch has.
+    pub timestamp: u64,
+    /// Set while the files may still hold deleted messages. The log ends at the durable mark.
+    pub pending: Option<PendingTruncation>,
+}
+
+/// Where a log must end, whose files have yet to be truncated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PendingTruncation {
+    /// Between two batches.
+    AtBatchEnd,
+    /// Inside the batch at this byte position of its segment. The batch's kept messages are in
+    /// [`KEPT_MESSAGES_FILE`](crate::names::KEPT_MESSAGES_FILE), which becomes the mark's segment.
+    InsideBatch(u64),
+}
+
+impl Truncation {
+    /// Whether a replay must ignore a journaled batch with this timestamp. The segments held all
+    /// earlier batches when the truncation was recorded, so they alone show which were kept.
+    pub fn voids_journaled_batch(&self, timestamp: u64) -> bool {
+        self.timestamp > 0 && timestamp <= self.timestamp
+    }
 }
 
 impl PartitionManifest {
     /// The manifest of the segments `tiered`, whose messages below `visible_start` are deleted.
     pub fn new(tiered: TieredManifest, visible_start: u64) -> Self {
-        PartitionManifest { tiered, visible_start }
+        PartitionManifest { tiered, visible_start, truncation: Truncation::default() }
     }
 
     /// The offset of the first message that is not deleted.
@@ -151,6 +184,7 @@ impl SlotRecord for PartitionManifest {
             slots::DEFAULT_VERSION => Some(at::RESERVED),
             TIERED_VERSION => Some(at::RESERVED_V2),
             VISIBLE_START_VERSION => Some(at::RESERVED_V3),
+            TRUNCATION_VERSION => Some(at::RESERVED_V4),
             _ => None,
         }
     }
@@ -158,7 +192,9 @@ impl SlotRecord for PartitionManifest {
     fn min_format_version(&self) -> u32 {
         let hidden_anyway =
             if self.tiered.may_have_inferred_start() { 0 } else { self.tiered.log_start };
-        if self.visible_start > hidden_anyway {
+        if self.truncation != Truncation::default() {
+            TRUNCATION_VERSION
+        } else if self.visible_start > hidden_anyway {
             VISIBLE_START_VERSION
         } else if self.tiered.log_start < self.tiered.local.first_offset {
             TIERED_VERSION
@@ -186,6 +222,15 @@ impl SlotRecord for PartitionManifest {
         if self.min_format_version() >= VISIBLE_START_VERSION {
             at::VISIBLE_START.put_u64(slot, self.visible_start);
         }
+        // Without a truncation, these fields are the zeros that earlier versions require.
+        let (pending, batch_position) = match self.truncation.pending {
+            None => (0, 0),
+            Some(PendingTruncation::AtBatchEnd) => (1, 0),
+            Some(PendingTruncation::InsideBatch(position)) => (2, position),
+        };
+        at::TRUNCATED_AT.put_u64(slot, self.truncation.timestamp);
+        at::PENDING.put_u64(slot, pending);
+        at::BATCH_POSITION.put_u64(slot, batch_position);
     }
 
     fn decode_fields(slot: &[u8; SLOT_LEN], sequence: u64) -> Self {
@@ -205,7 +250,16 @@ impl SlotRecord for PartitionManifest {
             TIERED_VERSION.. => at::LOG_START.get_u64(slot).min(local.first_offset),
             _ => local.first_offset,
         };
-        // Earlier versions have zeros in this field.
-        PartitionManifest::new(TieredManifest { local, log_start }, at::VISIBLE_START.get_u64(slot))
+        // Earlier versions have zeros in the remaining fields.
+        let pending = match at::PENDING.get_u64(slot) {
+            0 => None,
+            1 => Some(PendingTruncation::AtBatchEnd),
+            _ => Some(PendingTruncation::InsideBatch(at::BATCH_POSITION.get_u64(slot))),
+        };
+        PartitionManifest {
+            tiered: TieredManifest { local, log_start },
+            visible_start: at::VISIBLE_START.get_u64(slot),
+            truncation: Truncation { timestamp: at::TRUNCATED_AT.get_u64(slot), pending },
+        }
     }
 }

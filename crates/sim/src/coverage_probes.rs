@@ -8,7 +8,8 @@ use crate::Scenario;
 
 macro_rules! probes {
     ($($name:ident: $what:literal,)* ; $($replica:ident: $state:literal,)*
-     ; $($journal:ident: $reached:literal,)* ; $($tier:ident: $met:literal,)*) => {
+     ; $($journal:ident: $reached:literal,)* ; $($tier:ident: $met:literal,)*
+     ; $($truncation:ident: $seen:literal,)*) => {
         /// A rare state that the runs must reach.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Probe {
@@ -16,6 +17,7 @@ macro_rules! probes {
             $(#[doc = $state] $replica,)*
             $(#[doc = $reached] $journal,)*
             $(#[doc = $met] $tier,)*
+            $(#[doc = $seen] $truncation,)*
         }
 
         impl Probe {
@@ -27,6 +29,8 @@ macro_rules! probes {
             pub const JOURNAL: &[Probe] = &[$(Probe::$journal,)*];
             /// The probes of [`Scenario::Tier`].
             pub const TIER: &[Probe] = &[$(Probe::$tier,)*];
+            /// The probes of [`Scenario::Truncation`].
+            pub const TRUNCATION: &[Probe] = &[$(Probe::$truncation,)*];
 
             fn what(self) -> &'static str {
                 match self {
@@ -34,6 +38,7 @@ macro_rules! probes {
                     $(Probe::$replica => $state,)*
                     $(Probe::$journal => $reached,)*
                     $(Probe::$tier => $met,)*
+                    $(Probe::$truncation => $seen,)*
                 }
             }
         }
@@ -97,7 +102,6 @@ probes! {
     ReadFromDisk: "a poll read from the disk",
     TimestampPoll: "a poll by timestamp was checked against the known timestamps",
     Busy: "a request failed with Busy",
-    OutOfTurn: "an append failed with OutOfTurn",
     BufferPoolExhausted: "the buffer pool was exhausted",
     TimestampBoundReached: "an append waited for the timestamp upper bound",
     ClockJumpedBack: "the clock jumped backwards",
@@ -175,6 +179,15 @@ probes! {
     CrashInRepair: "a crash interrupted a repair",
     LocalManifestLost: "a partition's local manifest was lost",
     RemoteManifestLost: "a partition's manifest in the bucket was lost, damaged or older",
+    ;
+    TruncatedInsideBatch: "a truncation was requested inside a batch",
+    TruncatedBetweenBatches: "a truncation was requested between two batches",
+    TruncatedToStart: "a truncation of all messages was requested",
+    Restarted: "a restart at or beyond the end was requested",
+    LinkedSegmentTruncated: "a segment that a backup links to was replaced",
+    ExactTruncationFailed: "a truncation, restart or trim failed with an I/O error",
+    InterruptedChangeCompleted: "recovery found the result of an unacknowledged change",
+    InterruptedChangeAbsent: "recovery found the log from before an unacknowledged change",
 }
 
 /// The number of times that each probe was reached.
@@ -195,6 +208,7 @@ impl CoverageCounts {
             Scenario::Replica => Probe::REPLICA,
             Scenario::Journal => Probe::JOURNAL,
             Scenario::Tier => Probe::TIER,
+            Scenario::Truncation => Probe::TRUNCATION,
         }
     }
 

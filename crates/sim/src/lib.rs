@@ -20,6 +20,7 @@
 //! | the events that are printed for a failure | `history` |
 //! | the scenario for the replication primitives | `replica` |
 //! | the scenario for tiered storage | `tier` |
+//! | the scenario for exact truncations | `truncation` |
 //! | running many seeds | `campaign`, and the program `corelog-sim` |
 //!
 //! ```
@@ -49,6 +50,7 @@ pub mod regressions;
 mod replica;
 mod run;
 mod tier;
+mod truncation;
 mod unreported_recovery;
 mod world;
 

@@ -22,6 +22,9 @@ struct Args {
     /// Test tiered storage, with a faulty object store. Half of the seeds use a journal.
     #[arg(long, conflicts_with_all = ["replica", "journal"])]
     tier: bool,
+    /// Test the truncation of an ordinary partition. Most seeds use a journal.
+    #[arg(long, conflicts_with_all = ["replica", "journal", "tier"])]
+    truncate: bool,
     /// Run only this seed.
     #[arg(long, conflicts_with_all = ["from", "count", "minutes"])]
     seed: Option<u64>,
@@ -64,6 +67,7 @@ fn main() -> ExitCode {
         (true, _) => Scenario::Replica,
         (_, true) => Scenario::Journal,
         _ if args.tier => Scenario::Tier,
+        _ if args.truncate => Scenario::Truncation,
         _ => Scenario::Storage,
     };
     let CampaignResult { finished_seeds: seeds, probes, failure } = campaign.run_scenario(scenario);

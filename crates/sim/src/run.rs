@@ -59,6 +59,8 @@ pub enum Scenario {
     Journal,
     /// A partition with a faulty object store, and restores from it.
     Tier,
+    /// An ordinary partition that is truncated and restarted, mostly with a journal.
+    Truncation,
 }
 
 impl Scenario {
@@ -81,6 +83,7 @@ impl Scenario {
                 Scenario::Storage | Scenario::Journal => run_on_this_thread(self, seed, events),
                 Scenario::Replica => replica::run(seed, events),
                 Scenario::Tier => crate::tier::run(seed, events),
+                Scenario::Truncation => crate::truncation::run(seed, events),
             }
         };
         thread::spawn(simulation).join().unwrap_or_else(|panic| resume_unwind(panic))
@@ -125,6 +128,7 @@ impl fmt::Display for Failure {
             Scenario::Replica => " --replica",
             Scenario::Journal => " --journal",
             Scenario::Tier => " --tier",
+            Scenario::Truncation => " --truncate",
         };
         write!(f, "replay: cargo run --release -p corelog-sim --{flag} --seed {seed}")
     }

@@ -5,12 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use corelog_format::{
-    Admitted, BATCH_HEADER_LEN, BatchHeader, BuildError, FormatError, Message, admit_with,
+    Admitted, BATCH_HEADER_LEN, BatchHeader, BuildError, FormatError, AsMessage, admit_with,
     build_admitted,
 };
 
 use crate::error::AppendError;
 use crate::sequence::Run;
+use crate::truncation_watch::TruncationWatch;
 
 /// The durability level at which an append is acknowledged.
 ///
@@ -79,6 +80,7 @@ pub struct AdmittedBatch {
     is_stamped: bool,
     required_incarnation_and_offset: Option<Position>,
     run: Option<Run>,
+    truncation_watch: Option<TruncationWatch>,
 }
 
 /// The incarnation and offset at which a conditional append must be stored. It stays valid across
@@ -104,6 +106,7 @@ impl AdmittedBatch {
             is_stamped: false,
             required_incarnation_and_offset: None,
             run: None,
+            truncation_watch: None,
         })
     }
 
@@ -122,13 +125,14 @@ impl AdmittedBatch {
             is_stamped: false,
             required_incarnation_and_offset: None,
             run: None,
+            truncation_watch: None,
         })
     }
 
     /// Encodes `messages` as one batch, hashing each only once. It uses `scratch` like
     /// [`AdmittedBatch::admit_in`].
-    pub fn build_in<'a>(
-        messages: impl IntoIterator<Item = Message<'a>>,
+    pub fn build_in(
+        messages: impl IntoIterator<Item: AsMessage>,
         scratch: &Scratch,
     ) -> Result<Self, BuildError> {
         let (bytes, admitted) = build_admitted(messages, || scratch.take_buffer())?;
@@ -141,6 +145,7 @@ impl AdmittedBatch {
             is_stamped: false,
             required_incarnation_and_offset: None,
             run: None,
+            truncation_watch: None,
         })
     }
 
@@ -164,6 +169,12 @@ impl AdmittedBatch {
         AdmittedBatch { required_incarnation_and_offset: Some(position), ..self }
     }
 
+    /// Makes a conditional append fail if `watch` has seen a truncation at or below its offset.
+    #[must_use]
+    pub fn unless_truncated(self, watch: TruncationWatch) -> Self {
+        AdmittedBatch { truncation_watch: Some(watch), ..self }
+    }
+
     /// Makes the append part of `run`: it is refused after an earlier failure of that run, and its
     /// own refusal ends the run.
     #[must_use]
@@ -185,9 +196,18 @@ impl AdmittedBatch {
         self.required_incarnation_and_offset.is_none_or(|position| position.offset == offset)
     }
 
-    pub(crate) fn matches_required_incarnation(&self, incarnation: impl FnOnce() -> u64) -> bool {
-        self.required_incarnation_and_offset
-            .is_none_or(|position| position.incarnation == incarnation())
+    /// Fails if the position of a conditional append refers to messages that were since replaced.
+    #[inline]
+    pub(crate) fn check_history(
+        &self,
+        incarnation: impl FnOnce() -> u64,
+    ) -> Result<(), AppendError> {
+        let Some(position) = self.required_incarnation_and_offset else { return Ok(()) };
+        if position.incarnation != incarnation() {
+            return Err(AppendError::Replaced);
+        }
+        let end = self.truncation_watch.as_ref().and_then(|it| it.has_deleted(position.offset));
+        end.map_or(Ok(()), |end| Err(AppendError::Truncated { end }))
     }
 
     /// The batch's header, if the batch is already stamped and is to be stored verbatim.

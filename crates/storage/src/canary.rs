@@ -66,6 +66,8 @@ pub enum Canary {
     StaleStart,
     /// The visible start is left out of the bucket's manifest.
     UnpublishedStart,
+    /// The manifest forgets a truncation, so that a replay revives the journaled batches that it deleted.
+    ForgottenTruncation,
 }
 
 #[cfg(feature = "canary")]

@@ -136,6 +136,16 @@ pub enum AppendError {
     #[doc(hidden)]
     #[display("the partition was purged or recreated, nothing stored; look up its new incarnation")]
     Replaced,
+    /// Another writer has truncated the log since this conditional append chose its offset. Nothing
+    /// was stored.
+    #[display(
+        "the log was truncated to offset {end} after this writer last read it, nothing stored; read \
+         the log or its offsets again"
+    )]
+    Truncated {
+        /// Where the log ended after the truncation.
+        end: u64,
+    },
     /// The partition's condition refuses the request. Nothing was stored.
     OutOfService(Condition),
 }
@@ -451,11 +461,37 @@ pub enum LogError {
         end: u64,
     },
     /// The batch that should end at the offset is missing or damaged.
-    #[error("the batch before offset {offset} is damaged; truncate to an earlier offset or reset")]
+    #[error("the batch before offset {offset} is damaged; truncate to an offset before it")]
     Damaged {
         /// The requested offset.
         offset: u64,
     },
+    /// A truncation must keep the deleted prefix deleted, and cannot add messages.
+    #[error("cannot truncate at offset {offset}; choose one from {start} to the end, {end}")]
+    NotStored {
+        /// The requested offset.
+        offset: u64,
+        /// The offset of the first message.
+        start: u64,
+        /// The end of the log.
+        end: u64,
+    },
+    /// A restart cannot assign offsets again.
+    #[error(
+        "cannot restart at offset {offset}; choose at least the log's end, {end}, and below 2^63"
+    )]
+    RestartOutOfRange {
+        /// The requested offset.
+        offset: u64,
+        /// The end of the log.
+        end: u64,
+    },
+    /// The log has another copy, which would still hold the deleted messages.
+    #[error(
+        "cannot truncate or restart a log that has a bucket, replicas or a repair source, because \
+         they could bring the messages back; use an engine without them"
+    )]
+    HasCopies,
     /// A backup is copying the partition.
     #[error("a backup is copying the partition; retry when it has finished")]
     BackupRunning,
@@ -474,8 +510,8 @@ pub enum LogError {
     /// The partition's condition refuses the request.
     #[error("{0}")]
     Unusable(#[from] AppendError),
-    /// The log could not be read.
-    #[error("cannot read the log; {remedy} and retry: {0}", remedy = .0.remedy())]
+    /// The log could not be read, or the messages that a truncation keeps could not be copied.
+    #[error("the log is unchanged; {remedy} and retry: {0}", remedy = .0.remedy())]
     Io(#[from] IoError),
 }
 

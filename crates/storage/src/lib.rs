@@ -52,6 +52,7 @@ mod snapshot_barrier;
 mod stats;
 mod tier;
 mod tier_error;
+mod truncation_watch;
 mod watermarks;
 
 pub use batch::{Ack, AdmittedBatch, AppendResponder, Appended, Position, Scratch};
@@ -71,7 +72,7 @@ pub use error::{
 pub use journal::{Journal, JournalConfig, JournalNotice, JournalStats, Recovered, Replay};
 pub use notice::{Notice, Observer};
 pub use partition::{
-    Cut, CutPlan, LogBounds, LogSize, LossQuery, LostRange, Partition, Retention, Scrubbed,
+    Cut, CutPlan, LogBounds, LogSize, LossQuery, LostRange, NewEnd, Partition, Retention, Scrubbed,
     SealedSegment, Snapshot, Trimmed,
 };
 pub use policy::{HoldingConsumer, OnGap, Policy, RetentionHold};
@@ -90,4 +91,5 @@ pub use tier::{
     claim_published_manifest, probe_store, recorded_gaps, take_over,
 };
 pub use tier_error::TierError;
+pub use truncation_watch::{TruncationWatch, TruncationWatchers};
 pub use watermarks::Watermarks;

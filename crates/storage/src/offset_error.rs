@@ -20,6 +20,17 @@ pub enum OffsetError {
         /// The offset of the last message, or `None` if there never was one.
         last: Option<u64>,
     },
+    /// The message was deleted by a truncation after it was read. Nothing was changed.
+    #[display(
+        "cannot store offset {offset}: the log was truncated to offset {end} after it was read; read \
+         again from the consumer's position"
+    )]
+    Truncated {
+        /// The rejected offset.
+        offset: u64,
+        /// Where the log ended after the truncation.
+        end: u64,
+    },
     /// The consumer has no stored offset.
     #[display("this consumer has no stored offset")]
     NothingStored,

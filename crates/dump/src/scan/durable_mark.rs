@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::path::Path;
 
 use corelog_format::names;
-use corelog_format::{Manifest, Mark, SLOT_LEN, SlotError};
+use corelog_format::{Manifest, Mark, PartitionManifest, SLOT_LEN, SlotError, Truncation};
 
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::walk::SegmentExpectations;
@@ -16,6 +16,7 @@ use crate::source::{AccessOptions, Source, SymlinkPolicy};
 #[derive(Debug)]
 pub(crate) struct DurableState {
     manifest: Option<Manifest>,
+    truncation: Truncation,
 }
 
 /// Why an existing manifest provides no durable mark.
@@ -23,14 +24,19 @@ pub(crate) struct DurableState {
 pub(crate) enum ManifestProblem {
     /// Both slots are damaged. Recovery treats the partition as having no manifest.
     Damaged(String),
-    /// The manifest has an unknown version, so the segments may have a newer format too.
-    UnknownVersion(String),
+    /// The segments cannot be interpreted: the manifest has an unknown version, or names a truncation
+    /// that has yet to be carried out.
+    Unusable(String),
 }
 
 impl DurableState {
     /// Returns the state without a manifest, in which nothing is known to be durable.
     pub(crate) const fn unknown() -> DurableState {
-        DurableState { manifest: None }
+        DurableState { manifest: None, truncation: Truncation { timestamp: 0, pending: None } }
+    }
+
+    pub(crate) fn truncation(&self) -> Truncation {
+        self.truncation
     }
 
     pub(crate) fn has_manifest(&self) -> bool {
@@ -55,11 +61,21 @@ impl DurableState {
         let split = bytes.len().min(SLOT_LEN);
         let (slot_a, rest) = bytes.split_at(split);
         let slot_b = &rest[..rest.len().min(SLOT_LEN)];
-        Ok(match Manifest::pick(slot_a, slot_b) {
-            Ok(Some((manifest, _))) => (DurableState { manifest: Some(manifest) }, None),
+        Ok(match PartitionManifest::pick(slot_a, slot_b) {
+            Ok(Some((manifest, _))) if manifest.truncation.pending.is_some() => {
+                let why = format!(
+                    "the truncation to offset {} is incomplete, so the files still hold deleted \
+                     messages; let an engine open the directory, and run the command again",
+                    manifest.tiered.local.mark.next_offset
+                );
+                (none, Some(ManifestProblem::Unusable(why)))
+            }
+            Ok(Some((PartitionManifest { tiered, truncation, .. }, _))) => {
+                (DurableState { manifest: Some(tiered.local), truncation }, None)
+            }
             Ok(None) => (none, None),
             Err(why @ SlotError::UnknownVersion { .. }) => {
-                (none, Some(ManifestProblem::UnknownVersion(why.to_string())))
+                (none, Some(ManifestProblem::Unusable(why.to_string())))
             }
             Err(why) => (none, Some(ManifestProblem::Damaged(why.to_string()))),
         })
@@ -171,7 +187,7 @@ pub(crate) fn report_manifest_problem(
                  as a torn tail"
             ))
         }
-        ManifestProblem::UnknownVersion(why) => {
+        ManifestProblem::Unusable(why) => {
             session.report_failure(Failure::unusable_path(path, why.clone()))
         }
     }

@@ -29,6 +29,8 @@ pub const TRUNCATE_INTENT_FILE: &str = "cut.tmp";
 pub const SEGMENT_COPY_INTENT_FILE: &str = "unlink.tmp";
 /// The copy of a segment while it is being written.
 pub const SEGMENT_COPY_FILE: &str = "segment.tmp";
+/// The kept messages of the batch that a truncation splits, until they become a segment.
+pub const KEPT_MESSAGES_FILE: &str = "kept.tmp";
 /// A repaired segment while it is being written.
 pub const REPAIR_TEMPORARY_FILE: &str = "repair.tmp";
 /// Follows the name of a marker while that is being replaced.
@@ -102,7 +104,7 @@ pub enum PartitionDirEntry {
     TruncateIntent,
     /// [`SEGMENT_COPY_INTENT_FILE`].
     SegmentCopyIntent,
-    /// An unfinished file that means nothing, and that startup removes.
+    /// An unfinished file that startup removes, once it has completed any pending truncation.
     Temporary,
     /// [`QUARANTINE_DIR`].
     Quarantine,
@@ -131,7 +133,10 @@ impl PartitionDirEntry {
             ACCEPT_LOSS => Self::AcceptLoss,
             TRUNCATE_INTENT_FILE => Self::TruncateIntent,
             SEGMENT_COPY_INTENT_FILE => Self::SegmentCopyIntent,
-            SEGMENT_COPY_FILE | REPAIR_TEMPORARY_FILE | TAKE_OVER_TEMPORARY_FILE => Self::Temporary,
+            SEGMENT_COPY_FILE
+            | KEPT_MESSAGES_FILE
+            | REPAIR_TEMPORARY_FILE
+            | TAKE_OVER_TEMPORARY_FILE => Self::Temporary,
             QUARANTINE_DIR => Self::Quarantine,
             IGGY_OFFSETS_DIR => Self::IggyOffsets,
             IGGY_SUPERBLOCK_A_FILE | IGGY_SUPERBLOCK_B_FILE | IGGY_PURGE_FILE => Self::IggyMetadata,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use corelog_format::Message;
+use corelog_format::{AsMessage, Message};
 use corelog_storage::{
     Ack, AdmittedBatch, Appended, ConsumerKey, PollQuery, Position, Scratch, Trimmed, Watermarks,
 };
@@ -180,10 +180,10 @@ impl Client {
     }
 
     /// Encodes `messages` as a batch for `partition`. The batch needs no further verification.
-    pub(super) fn build_batch<'a>(
+    pub(super) fn build_batch(
         &self,
         partition: PartitionId,
-        messages: impl IntoIterator<Item = Message<'a>>,
+        messages: impl IntoIterator<Item: AsMessage>,
     ) -> Result<AdmittedBatch, AppendError> {
         let built = AdmittedBatch::build_in(
             messages,

@@ -6,8 +6,8 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use corelog_storage::{
-    Ack, ConsumerKey, Cut, Deletion, LogBounds, LossQuery, LostRange, PlannedStart, PollQuery,
-    RepairSource, RetentionHold, Scrubbed, Snapshot, Trimmed,
+    Ack, ConsumerKey, Cut, Deletion, LogBounds, LossQuery, LostRange, NewEnd, PlannedStart,
+    PollQuery, RepairSource, RetentionHold, Scrubbed, Snapshot, Trimmed, TruncationWatch,
 };
 
 use crate::api::client::{AppendCall, Client, PollCall, UnsentBatch};
@@ -89,6 +89,39 @@ impl Client {
         let change = LogChange::TruncateOrReset(change);
         self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
             PartitionOp::ApplyLogChange { change, reply }
+        })
+    }
+
+    /// See [`corelog_storage::Partition::plan_new_end`]. Later requests to the partition wait until it
+    /// is done. A truncation notifies the partition's watches, except `own`.
+    pub fn set_end(
+        &self,
+        id: PartitionId,
+        new_end: NewEnd,
+        own: Option<TruncationWatch>,
+    ) -> Call<LogBounds, ControlError> {
+        let change = LogChange::SetEnd(new_end, own);
+        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
+            PartitionOp::ApplyLogChange { change, reply }
+        })
+    }
+
+    /// Returns a watch for the later truncations of the partition by [`Client::set_end`].
+    pub fn watch_truncations(&self, id: PartitionId) -> TruncationWatch {
+        self.shards().owner_handle(id).truncation_watchers.add(id)
+    }
+
+    /// As [`Client::store_offset`], but fails if `watch` shows that the message was deleted.
+    pub fn store_offset_unless_truncated(
+        &self,
+        id: PartitionId,
+        consumer: ConsumerKey,
+        offset: u64,
+        ack: Ack,
+        watch: Option<TruncationWatch>,
+    ) -> Call<(), OffsetError> {
+        self.call_partition(id, &self.shards().owner_handle(id).store_offset_replies, |reply| {
+            PartitionOp::StoreOffset { consumer, offset: Some(offset), ack, watch, reply }
         })
     }
 

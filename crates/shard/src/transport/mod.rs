@@ -21,6 +21,7 @@ pub(crate) mod router;
 mod slab;
 mod startup;
 mod sync;
+pub(crate) mod truncation_watchers;
 pub(crate) mod wait_queue;
 mod wake;
 pub(crate) mod watchdog;

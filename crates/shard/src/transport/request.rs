@@ -6,8 +6,8 @@ use std::sync::atomic::AtomicU64;
 
 use corelog_storage::{
     Ack, AdmittedBatch, AppendResponder, Appended, ConsumerKey, Cut, JournalConfig, Location,
-    LogBounds, LogConfig, LogSize, OpenReport, Policy, PollQuery, Recovered, Replay, Retention,
-    Run, Snapshot, Trimmed, Watermarks,
+    LogBounds, LogConfig, LogSize, NewEnd, OpenReport, Policy, PollQuery, Recovered, Replay,
+    Retention, Run, Snapshot, Trimmed, TruncationWatch, Watermarks,
 };
 
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
@@ -83,6 +83,8 @@ pub(crate) enum JournalRequest {
 /// A change to a partition's log that requires closing the partition and opening it again.
 pub(crate) enum LogChange {
     TruncateOrReset(Cut),
+    /// The watch is the caller's own, which the change does not affect.
+    SetEnd(NewEnd, Option<TruncationWatch>),
     ExtendOffsetRange(std::ops::Range<u64>),
 }
 
@@ -121,6 +123,8 @@ pub(crate) enum PartitionOp {
         consumer: ConsumerKey,
         offset: Option<u64>,
         ack: Ack,
+        /// Refuses an offset that a truncation has deleted since it was read.
+        watch: Option<TruncationWatch>,
         reply: ReplySender<(), OffsetError>,
     },
     GetOffset {

@@ -22,6 +22,7 @@ use crate::transport::reply::{
 use crate::transport::request::{
     OpenRequest, OpenSource, PartitionOp, Request, StatsDetail, TopicSettings,
 };
+use crate::transport::truncation_watchers::WatchersByPartition;
 use crate::transport::watchdog::Watchdog;
 
 /// The in-flight limit for each kind of request that has no configurable limit, such as opens and
@@ -64,6 +65,7 @@ pub(crate) struct ShardHandle {
     pub(crate) wake_queue: Arc<RemoteWakeQueue>,
     /// Reusable memory for the checksums of the batches that are sent to this shard.
     pub(crate) checksum_scratch: Scratch,
+    pub(crate) truncation_watchers: WatchersByPartition,
     pub(crate) append_replies: Arc<ReplyTable<corelog_storage::Appended, AppendError>>,
     /// Takes reserved capacity back from waiting sends that are no longer polled.
     pub(crate) watchdog: Arc<Watchdog>,
@@ -458,6 +460,7 @@ impl ShardHandle {
             clock: ticks,
             mailbox_full_count: AtomicU64::new(0),
             mailbox: sender,
+            truncation_watchers: WatchersByPartition::default(),
             checksum_scratch: Scratch::default(),
             append_replies: tables.add_with(
                 limits.appends_in_flight,

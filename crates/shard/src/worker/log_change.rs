@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use corelog_io::Platform;
 use corelog_io::task::boxed;
-use corelog_storage::{LogBounds, LogError};
+use corelog_storage::{LogBounds, LogError, NewEnd};
 
 use crate::error::{ControlError, FailureReason};
 use crate::panics::catch_panic_async;
@@ -32,7 +32,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         }
         let state = Rc::clone(self);
         self.spawn(async move {
-            let done = catch_panic_async(apply_change_and_reopen(&old, change)).await;
+            let done = catch_panic_async(state.apply_change_and_reopen(id, &old, change)).await;
             match done.unwrap_or_else(|message| Ok(Some(Err(FailureReason::Panicked(message))))) {
                 Ok(Some(successor)) => {
                     // Read the bounds before the queued requests change them.
@@ -50,17 +50,27 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             }
         });
     }
-}
 
-/// Applies `change` and reopens the partition. Returns `None` if there is nothing to change.
-async fn apply_change_and_reopen<P: Platform>(
-    old: &OpenPartition<P>,
-    change: LogChange,
-) -> Result<Option<OpenResult<P>>, LogError> {
-    let plan = match change {
-        LogChange::TruncateOrReset(cut) => Some(boxed(old.plan_cut(cut)).await?),
-        LogChange::ExtendOffsetRange(offsets) => boxed(old.plan_holes(offsets)).await?,
-    };
-    let Some(plan) = plan else { return Ok(None) };
-    Ok(Some(boxed(old.cut(plan)).await.map_err(|error| FailureReason::Open(Arc::new(error)))))
+    /// Applies `change` and reopens the partition. Returns `None` if there is nothing to change.
+    async fn apply_change_and_reopen(
+        &self,
+        id: PartitionId,
+        old: &OpenPartition<P>,
+        change: LogChange,
+    ) -> Result<Option<OpenResult<P>>, LogError> {
+        let plan = match change {
+            LogChange::TruncateOrReset(cut) => Some(boxed(old.plan_cut(cut)).await?),
+            LogChange::ExtendOffsetRange(offsets) => boxed(old.plan_holes(offsets)).await?,
+            LogChange::SetEnd(new_end, issuer) => {
+                let plan = boxed(old.plan_new_end(new_end)).await?;
+                // The partition is paused, so a request that follows this sees only the new log.
+                if let (Some(_), NewEnd::Truncate(end)) = (&plan, new_end) {
+                    self.endpoint.handle.truncation_watchers.notify(id, end, issuer.as_ref());
+                }
+                plan
+            }
+        };
+        let Some(plan) = plan else { return Ok(None) };
+        Ok(Some(boxed(old.cut(plan)).await.map_err(|error| FailureReason::Open(Arc::new(error)))))
+    }
 }

@@ -451,7 +451,14 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 );
                 Ok(())
             }
-            PartitionOp::StoreOffset { consumer, offset, ack, reply } => {
+            PartitionOp::StoreOffset {
+                offset: Some(offset), watch: Some(watch), reply, ..
+            } if let Some(end) = watch.has_deleted(offset) => {
+                let error = corelog_storage::OffsetError::Truncated { offset, end };
+                reply.send(Err(OffsetError::Storage(error)));
+                Ok(())
+            }
+            PartitionOp::StoreOffset { consumer, offset, ack, reply, .. } => {
                 catch_panic(|| match offset {
                     Some(offset) => self.spawn_offset_update(
                         id,

@@ -9,4 +9,5 @@ mod replica;
 mod seeds;
 mod simulated_day;
 mod tier;
+mod truncation;
 mod verify_and_repair;

@@ -171,13 +171,18 @@ impl<D: Disk, A> Appender<D, A> {
     pub(crate) fn last_timestamp(&self) -> u64 {
         let journaled =
             self.journaling.as_ref().map_or(0, |journaling| journaling.last_journaled_timestamp_us);
-        self.appended_end.last_timestamp.max(journaled).max(self.max_repaired_batch_timestamp_us)
+        self.appended_end.last_timestamp.max(journaled).max(self.last_timestamp_min_us)
     }
 
-    /// Records the timestamp of a batch that was repaired in a sealed segment. If the repair filled
-    /// a hole, that batch may be the log's last.
-    pub(crate) fn record_repaired_batch_timestamp(&mut self, timestamp: u64) {
-        self.max_repaired_batch_timestamp_us = self.max_repaired_batch_timestamp_us.max(timestamp);
+    /// Like `last_timestamp`, but includes journaled batches that were not replayed.
+    pub(crate) fn highest_used_timestamp(&self) -> u64 {
+        self.last_timestamp().max(self.timestamp_floor_us)
+    }
+
+    /// Records a timestamp that the end of the log does not show, but that new batches must exceed:
+    /// that of a truncated batch, or of one that was repaired in a sealed segment.
+    pub(crate) fn raise_last_timestamp(&mut self, timestamp: u64) {
+        self.last_timestamp_min_us = self.last_timestamp_min_us.max(timestamp);
     }
 
     /// Records that the batches below `end` have reached `level` in the journal.

@@ -9,7 +9,7 @@
 
 use corelog_format::names;
 use corelog_format::{
-    Manifest, ManifestError, Mark, PartitionManifest, SLOT_LEN, Slot, TieredManifest,
+    Manifest, ManifestError, Mark, PartitionManifest, SLOT_LEN, Slot, TieredManifest, Truncation,
 };
 use corelog_io::task::boxed;
 use corelog_io::{Buf, File, IoError, Open, Platform, found};
@@ -46,6 +46,7 @@ pub(crate) struct ManifestBounds {
     pub(crate) foreign_timestamps_end_offset: u64,
     /// The durable mark, below which everything was synced.
     pub(crate) durable_mark: Mark,
+    pub(crate) truncation: Truncation,
 }
 
 impl ManifestBounds {
@@ -57,6 +58,7 @@ impl ManifestBounds {
             local_start_offset: mark.next_offset,
             foreign_timestamps_end_offset: 0,
             durable_mark: mark,
+            truncation: Truncation::default(),
         }
     }
 
@@ -90,6 +92,7 @@ impl ManifestBounds {
             local_start_offset: local.first_offset,
             foreign_timestamps_end_offset: local.adopted_end,
             durable_mark: local.mark,
+            truncation: manifest.truncation,
         }
     }
 
@@ -102,7 +105,9 @@ impl ManifestBounds {
             mark: self.durable_mark,
         };
         let tiered = TieredManifest { local, log_start: self.start_offset };
-        PartitionManifest::new(tiered, self.visible_start_offset)
+        let mut manifest = PartitionManifest::new(tiered, self.visible_start_offset);
+        manifest.truncation = self.truncation;
+        manifest
     }
 
     /// See [`TieredManifest::may_have_inferred_start`].

@@ -42,6 +42,7 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         | AppendError::OffsetsExhausted { .. }
         | AppendError::Conflict(_)
         | AppendError::Replaced
+        | AppendError::Truncated { .. }
         | AppendError::OutOfService(_)
         | AppendError::NotStamped
         | AppendError::WrongPartition { .. }
@@ -61,6 +62,7 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         (AppendError::OffsetsExhausted { next_offset: u64::MAX }, &["from 18446744073709551615"]),
         (AppendError::Conflict(7), &["offset 7"]),
         (AppendError::Replaced, &["purged"]),
+        (AppendError::Truncated { end: 7 }, &["offset 7"]),
         (AppendError::NotStamped, &["append_stamped"]),
         (AppendError::WrongPartition { expected: 1, found: 2 }, &["partition 2, not 1"]),
         (AppendError::WrongOffset { expected: 1, found: 2 }, &["offset 2", "ends at 1"]),
@@ -108,6 +110,7 @@ fn poll_errors() -> Vec<(PollError, &'static [&'static str])> {
 fn offset_errors() -> Vec<(OffsetError, &'static [&'static str])> {
     let _exhaustive = |error: &OffsetError| match error {
         OffsetError::OutOfRange { .. }
+        | OffsetError::Truncated { .. }
         | OffsetError::NothingStored
         | OffsetError::GroupIsGone { .. }
         | OffsetError::TooMany { .. }
@@ -118,6 +121,7 @@ fn offset_errors() -> Vec<(OffsetError, &'static [&'static str])> {
     vec![
         (OffsetError::OutOfRange { offset: 9, last: Some(8) }, &["offset 9", "has 8"]),
         (OffsetError::OutOfRange { offset: 9, last: None }, &["offset 9", "no message"]),
+        (OffsetError::Truncated { offset: 9, end: 7 }, &["offset 9", "offset 7"]),
         (OffsetError::NothingStored, NO_REQUIRED_SUBSTRINGS),
         (OffsetError::GroupIsGone { id: 5 }, &["group 5", "deleted"]),
         (OffsetError::TooMany { max: 7 }, &["7 consumers"]),

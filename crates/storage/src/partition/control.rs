@@ -92,7 +92,7 @@ impl<P: Platform, A: AppendResponder> PartitionControl for Inner<P, A> {
     }
 
     fn raise_timestamp_floor(&self, timestamp: u64) {
-        self.update_appender(|appender| appender.record_repaired_batch_timestamp(timestamp));
+        self.update_appender(|appender| appender.raise_last_timestamp(timestamp));
     }
 
     fn consumer_offset_entries(&self) -> Option<Vec<OffsetEntry>> {

@@ -9,6 +9,7 @@ mod checkpoint;
 mod control;
 mod drain;
 mod driver;
+mod exact_truncation;
 mod files;
 mod hidden_segments;
 mod idle_file;
@@ -35,6 +36,7 @@ mod trim;
 mod truncation;
 mod visible_start;
 
+pub use exact_truncation::NewEnd;
 pub use log_size::LogSize;
 pub use repair::{LossQuery, LostRange};
 pub use replica::LogBounds;
@@ -281,10 +283,11 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
             has_object_store: shared.tier().is_some(),
             is_replica: shared.has_replicas(),
         });
+        let was_truncated = initial.opened.manifest.bounds().truncation.timestamp > 0;
         let inner = Self::build_inner(shared, location, config, initial, consumers);
         inner.files.awaits_consumer_offset_restore.set(restore == RestoreAction::AwaitRestore);
         let is_poisoned = inner.appender.borrow().fault().is_some();
-        match startup_offsets::store_action(readiness, is_poisoned) {
+        match startup_offsets::store_action(readiness, is_poisoned, was_truncated) {
             StoreAction::Soon => inner.store_offsets_soon(),
             StoreAction::Now => {
                 if let Err(error) = inner.store_offsets_now().await {
@@ -349,6 +352,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         )
         .with_timestamp_floor(shared.last_timestamp_us(&location).max(timestamp_floor_us))
         .with_durable_mark(opened.unsynced_from.unwrap_or(opened.end));
+        appender.raise_last_timestamp(opened.manifest.bounds().truncation.timestamp);
         journal_link.iter().for_each(|journal_link| journal_link.attach_to_appender(&mut appender));
         let backlog = journal_link.as_ref().map(|journal_link| Rc::clone(&journal_link.backlog));
         let appender = Rc::new(RefCell::new(appender));
@@ -466,9 +470,9 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// response is deferred to the next event-loop iteration, so that the write is submitted first.
     pub fn append(&self, batch: AdmittedBatch, ack: Ack, responder: A) {
         self.inner.has_early_acks.update(|it| it || ack == Ack::Appended);
-        if !batch.matches_required_incarnation(|| self.inner.view.location.incarnation) {
+        if let Err(error) = batch.check_history(|| self.inner.view.location.incarnation) {
             let request = PendingRequest::Append { batch, ack, responder };
-            return self.inner.submit_or_refuse(request, Some(AppendError::Replaced));
+            return self.inner.submit_or_refuse(request, Some(error));
         }
         if let Some(link) =
             self.inner.journal_link.as_ref().filter(|_| self.inner.admits_appends.get())

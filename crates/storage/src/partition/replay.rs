@@ -69,6 +69,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
             let superseded = entries.split_off(
                 entries.len() - start.opened.dir_metadata.superseded_journal_batch_count,
             );
+            entries.drain(..start.opened.dir_metadata.voided_journal_batch_count);
             let mut plan = ReplayPlan::new(entries, end, unsynced_from, is_damaged, salt, tears);
             plan.batches_not_to_replay
                 .extend(superseded.into_iter().filter(|entry| !entry.bytes.is_empty()));

@@ -24,7 +24,7 @@ use crate::resources::scheduler::IoClass;
 use crate::segment::audit::offsets_of;
 
 /// The highest offset that a bucket's manifest can hold.
-const OFFSET_MAX: u64 = u64::MAX / 2;
+pub(super) const OFFSET_MAX: u64 = u64::MAX / 2;
 
 /// A truncation or a reset of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,13 +35,13 @@ pub enum Cut {
     Reset(u64),
 }
 
-/// A validated change of a log, returned by [`Partition::plan_cut`] or [`Partition::plan_holes`].
+/// A validated change of a log, which [`Partition::cut`] carries out.
 #[derive(Debug)]
 pub struct CutPlan {
-    plan: ClosedLogChange,
-    files_in_place: FilesInPlace,
+    pub(super) plan: ClosedLogChange,
+    pub(super) files_in_place: FilesInPlace,
     /// Keeps repairs from replacing a file while the plan exists.
-    _repair_suspension: Arc<()>,
+    pub(super) _repair_suspension: Arc<()>,
 }
 
 impl<P: Platform, A: AppendResponder> Partition<P, A> {
@@ -116,7 +116,9 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
 
     /// Waits until the segment files hold every batch and no longer change. Returns a guard that
     /// keeps repairs suspended.
-    async fn quiesce_and_suspend_repairs(&self) -> Result<(FilesInPlace, Arc<()>), LogError> {
+    pub(super) async fn quiesce_and_suspend_repairs(
+        &self,
+    ) -> Result<(FilesInPlace, Arc<()>), LogError> {
         self.flush(Ack::Written).await?;
         if self.inner.journal_link.is_some() {
             super::drain::drain(&self.inner).await?;

@@ -84,7 +84,7 @@ pub(crate) async fn open<P: Platform>(
     shared: &Shared<P>,
     location: &Location,
     config: &LogConfig,
-    journaled: &[BacklogEntry],
+    mut journaled: &[BacklogEntry],
     synced_end: Option<Mark>,
 ) -> Result<(OpenedLog<P>, OpenReport), OpenError> {
     let (dir, clock) =
@@ -102,15 +102,18 @@ pub(crate) async fn open<P: Platform>(
         progress: plan::RecoveryProgress::default(),
     };
     let (mut report, mut fault) = (OpenReport::default(), None);
+    let batch_count = journaled.len();
     for round in 0..context.recovery_rounds_max() {
         let reader = DirReader::new(&dir);
         let (mut survey, manifest) =
-            boxed(DirSurvey::read(&reader, context.disk_writability)).await?;
+            boxed(survey_after_pending_truncation(&dir, config, context.disk_writability)).await?;
         if survey.has_quarantine_dir && !journaled.is_empty() {
             survey.read_recorded_journal_tears(&reader).await?;
         }
         if round == 0 {
             report.earlier_damage.extend(&survey.dir_metadata.damage_marker_offsets);
+            journaled = &journaled[survey.voided_journal_batch_count(&context)..];
+            context.journaled = journaled;
             // Skip journaled batches whose offsets the log has since assigned to other messages. On
             // a replica, replication decides which batches to keep instead.
             if !context.is_replica
@@ -120,6 +123,7 @@ pub(crate) async fn open<P: Platform>(
                 context.journaled = &journaled[..first];
             }
         }
+        survey.dir_metadata.voided_journal_batch_count = batch_count - journaled.len();
         survey.dir_metadata.superseded_journal_batch_count =
             journaled.len() - context.journaled.len();
         let mut executor = StepExecutor::new(&dir, config, manifest, &mut report);
@@ -157,6 +161,25 @@ pub(crate) async fn open<P: Platform>(
         boxed(executor.run(vec![RecoveryStep::CloseActiveSegment])).await?;
     }
     unreachable!("every round that requests another one makes progress")
+}
+
+/// Surveys the directory, after carrying out a truncation that its manifest names as pending. The
+/// log cannot be served before that, not even read-only.
+async fn survey_after_pending_truncation<P: Platform>(
+    dir: &PartitionDir<P>,
+    config: &LogConfig,
+    writability: DiskWritability,
+) -> Result<(DirSurvey, Option<ManifestState>), OpenError> {
+    for _ in 0..2 {
+        let (survey, manifest) = boxed(DirSurvey::read(&DirReader::new(dir), writability)).await?;
+        let Some(steps) = plan::recorded_truncation::plan_completion(&survey) else {
+            return Ok((survey, manifest));
+        };
+        let mut report = OpenReport::default();
+        boxed(StepExecutor::new(dir, config, manifest, &mut report).run(steps)).await?;
+    }
+    Err(IoError::other(IoOp::Write, dir.path(MANIFEST_FILE), "the disk does not keep writes")
+        .into())
 }
 
 /// Plans and executes one round. Returns `None` if the directory must be surveyed again.

@@ -147,7 +147,7 @@ fn repair_partition(
         Err(path) => return Ok(RepairOutcome::Locked(path)),
     };
     let durable = match DurableState::read(&partition.dir)? {
-        (_, Some(ManifestProblem::UnknownVersion(why))) => {
+        (_, Some(ManifestProblem::Unusable(why))) => {
             return Err(Failure::unusable_path(&partition.dir.join(names::MANIFEST_FILE), why));
         }
         (durable, _) => durable,

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
 
-use corelog_format::{JournalRecord, JournalTear, QUARANTINE_DIR};
+use corelog_format::{JournalRecord, JournalTear, QUARANTINE_DIR, Truncation};
 use serde::Serialize;
 
 use super::directory::Journals;
@@ -30,8 +30,8 @@ pub(crate) enum RecordState {
     JournalOnly,
     /// The batch was synced, is damaged, and is in no segment.
     Lost,
-    /// The batch is torn, follows a torn batch of its partition, or has offsets that were
-    /// reassigned after a restore or an accepted loss.
+    /// The batch is torn, follows a torn batch of its partition, precedes a truncation, or has offsets
+    /// that were reassigned after a restore or an accepted loss.
     SkippedByReplay,
     /// No manifest has the record's incarnation: the partition was deleted or purged, or its
     /// manifest is lost.
@@ -67,6 +67,7 @@ pub(crate) struct ReplaySimulation {
     /// Records that end above this offset are obsolete, because the log has reassigned their
     /// offsets.
     first_reassigned_offset: Option<u64>,
+    truncation: Truncation,
 }
 
 impl ReplaySimulation {
@@ -78,6 +79,10 @@ impl ReplaySimulation {
         durable: &DurableState,
         records: &[JournalRecord],
     ) -> Result<ReplaySimulation, Failure> {
+        let truncation = durable.truncation();
+        let voided =
+            records.partition_point(|it| truncation.voids_journaled_batch(it.base_timestamp));
+        let records = &records[voided..];
         let mut end = durable.mark().map_or(0, |mark| mark.next_offset);
         let access = session.file_access;
         if records.iter().any(|record| end < end_offset(record)) {
@@ -106,6 +111,7 @@ impl ReplaySimulation {
             lost_offsets: Vec::new(),
             earlier_torn_writes: tears,
             first_reassigned_offset: superseded_from,
+            truncation,
         })
     }
 
@@ -116,7 +122,9 @@ impl ReplaySimulation {
         record: &JournalRecord,
     ) -> RecordState {
         let (base, end) = (record.base_offset, end_offset(record));
-        if self.first_reassigned_offset.is_some_and(|offset| end > offset) {
+        if self.first_reassigned_offset.is_some_and(|offset| end > offset)
+            || self.truncation.voids_journaled_batch(record.base_timestamp)
+        {
             return RecordState::SkippedByReplay;
         }
         if end <= self.segments_end_offset {

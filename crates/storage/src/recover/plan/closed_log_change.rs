@@ -14,6 +14,7 @@ use std::ops::Range;
 use corelog_format::tier::Fork;
 use corelog_format::{Mark, gap_file_name, index_file_name, segment_file_name};
 
+use super::recorded_truncation::RecordedTruncation;
 use super::{PlannedLogState, RecoveryContext, directory};
 use crate::canary::{self, Canary};
 use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
@@ -38,6 +39,8 @@ pub(crate) enum ClosedLogChange {
     ResetToOffset(u64),
     /// The log continues in this empty segment. Polls report the offsets before it as damaged.
     SkipToNewSegment(Mark),
+    /// Records a pending truncation, which the next recovery carries out.
+    RecordTruncation(RecordedTruncation),
 }
 
 impl ClosedLogChange {
@@ -106,9 +109,10 @@ impl ClosedLogChange {
                 steps.extend([
                     begin,
                     RecoveryStep::CreateSegment(offset),
-                    RecoveryStep::CommitManifest(ManifestBounds::empty(empty_segment_mark(
-                        offset, 0,
-                    ))),
+                    RecoveryStep::CommitManifest(ManifestBounds {
+                        truncation: bounds.truncation,
+                        ..ManifestBounds::empty(empty_segment_mark(offset, 0))
+                    }),
                 ]);
                 let segments = survey
                     .segment_first_offsets
@@ -123,6 +127,9 @@ impl ClosedLogChange {
                         .map(RecoveryStep::Remove),
                 );
                 steps.extend([RecoveryStep::SyncDirectory, finish]);
+            }
+            ClosedLogChange::RecordTruncation(truncation) => {
+                steps.extend([begin, RecoveryStep::CommitManifest(truncation.apply_to(bounds))]);
             }
             ClosedLogChange::SkipToNewSegment(end) => {
                 let lost = bounds.durable_mark.next_offset;

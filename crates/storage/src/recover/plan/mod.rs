@@ -3,6 +3,7 @@
 
 pub(crate) mod closed_log_change;
 pub(super) mod directory;
+pub(crate) mod recorded_truncation;
 pub(crate) mod replay;
 pub(super) mod tail;
 

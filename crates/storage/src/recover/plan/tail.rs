@@ -415,10 +415,9 @@ impl TailPlanner<'_> {
             .min(segments[0]);
         let adopted = ManifestBounds {
             start_offset: start,
-            visible_start_offset: 0,
             local_start_offset: segments[0],
             foreign_timestamps_end_offset: mark.next_offset,
-            durable_mark: mark,
+            ..ManifestBounds::empty(mark)
         };
         let bounds = ManifestBounds { durable_mark: mark, ..self.survey.bounds.unwrap_or(adopted) };
         PlannedLogState { segment_base_offsets: segments, bounds, ..PlannedLogState::default() }

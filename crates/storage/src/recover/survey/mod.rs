@@ -40,6 +40,8 @@ pub(crate) struct PartitionDirMetadata {
     /// The torn journal writes at which earlier replays stopped. Read only if there are batches to
     /// replay.
     pub(crate) tears: Vec<JournalTear>,
+    /// The number of batches at the start of the journal that precede a truncation.
+    pub(crate) voided_journal_batch_count: usize,
     /// The number of batches at the end of the journal whose offsets the log has since issued
     /// again.
     pub(crate) superseded_journal_batch_count: usize,
@@ -221,6 +223,9 @@ impl DirSurvey {
         bounds: ManifestBounds,
     ) -> Result<u64, IoError> {
         let start = bounds.local_start_offset;
+        if bounds.truncation.pending.is_some() && bounds.durable_mark.segment == start {
+            return Ok(start);
+        }
         let segment = self
             .segment_first_offsets
             .iter()

@@ -1,5 +1,5 @@
 //! Finds journaled batches whose offsets the log has issued again, which happens after an accepted
-//! loss.
+//! loss or a truncation.
 //!
 //! Within one history of a log, timestamps ascend with offsets. A journal therefore belongs to a
 //! former history if the log has a batch that is at or before one of the journal's offsets but
@@ -18,6 +18,22 @@ use crate::resources::scheduler::close_if_last_reference;
 use crate::segment::scanner::find_batch_with_last_offset;
 
 impl DirSurvey {
+    /// Returns how many of the first journaled batches precede the last truncation. Without a
+    /// manifest, only a later batch that reuses their offsets shows that.
+    pub(in crate::recover) fn voided_journal_batch_count(
+        &self,
+        &RecoveryContext { journaled, is_replica, .. }: &RecoveryContext<'_>,
+    ) -> usize {
+        let last_voided = match self.bounds {
+            Some(ManifestBounds { truncation, .. }) => {
+                journaled.iter().rposition(|it| truncation.voids_journaled_batch(it.base_timestamp))
+            }
+            None if is_replica => None,
+            None => journaled.windows(2).rposition(|it| it[1].base_offset < it[0].end_offset()),
+        };
+        last_voided.map_or(0, |index| index + 1)
+    }
+
     /// Returns the index of the first journaled batch whose offsets the log has since issued again.
     /// Reads segments only if the log has a recorded fork.
     pub(in crate::recover) async fn first_superseded_journal_batch<P: Platform>(
