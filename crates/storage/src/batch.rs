@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use corelog_format::{
-    Admitted, BATCH_HEADER_LEN, BatchHeader, BuildError, FormatError, AsMessage, admit_with,
+    Admitted, AsMessage, BATCH_HEADER_LEN, BatchHeader, BuildError, FormatError, admit_with,
     build_admitted,
 };
 

@@ -18,6 +18,7 @@ use crate::api::engine_control::EngineControl;
 use crate::api::error::CloseError;
 use crate::api::overflow_queue::OverflowQueue;
 use crate::api::shard_context::ShardContext;
+use crate::api::tail::FetchBudget;
 use crate::data_dir::lock::DirLock;
 use crate::jobs::run::{self, ReplySlot, RunError};
 use crate::jobs::user_tasks::{EnqueueError, JobQueue};
@@ -52,7 +53,9 @@ pub(crate) struct HandleClients {
     pub(crate) for_appends: corelog_shard::Client,
     pub(crate) client: Client,
     pub(crate) overflow_queue_by_shard: Arc<[Arc<OverflowQueue>]>,
+    pub(crate) catalog_overflow_queue: Arc<OverflowQueue>,
     pub(crate) dropped_failures: Arc<DroppedFailures>,
+    pub(crate) fetch_budget: Arc<FetchBudget>,
 }
 
 /// The resources that an engine holds until it closes.
@@ -81,7 +84,9 @@ impl Engine {
             for_appends: control.shards.client(&client_limits),
             client: Client::new(control.shards.client(&client_limits), Arc::clone(&control)),
             overflow_queue_by_shard: (0..control.shards.count()).map(|_| Arc::default()).collect(),
+            catalog_overflow_queue: Arc::default(),
             dropped_failures: Arc::default(),
+            fetch_budget: Arc::default(),
         };
         let handles = handle_clients.clone();
         Engine {
@@ -251,6 +256,7 @@ fn close(running: RunningEngine) -> Result<(), CloseError> {
     let (began, events) = (Instant::now(), control.events.clone());
     control.faults.stop();
     handles.overflow_queue_by_shard.iter().for_each(|queue| queue.wait_until_sent());
+    handles.catalog_overflow_queue.wait_until_sent();
     if let Some(worker) = &control.tiering {
         worker.stop();
     }

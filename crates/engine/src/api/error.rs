@@ -141,6 +141,9 @@ pub enum TopicError {
         /// The text of its error.
         cause: String,
     },
+    /// [`Reader::rev`](crate::Reader::rev) was combined with following, or called twice.
+    #[error("a reversed reader can neither follow the log nor be reversed again")]
+    NotReversible,
     /// A [`Reader`](crate::Reader) with a timeout was used again after an error.
     #[error("the reader has stopped, so create a new one; its error was: {cause}")]
     ReaderFailed {

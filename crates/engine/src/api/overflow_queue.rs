@@ -15,6 +15,8 @@ use std::{io, thread};
 
 use corelog_shard::{PartitionId, ShardThread};
 
+use crate::limits::BUSY_RETRY_DELAY;
+
 /// A call blocks while the queued requests whose futures were dropped take this much memory.
 const DETACHED_BYTES_MAX: usize = 16 << 20;
 /// The approximate memory of a queued request, without its messages.
@@ -22,7 +24,7 @@ const REQUEST_BYTES: usize = 512;
 /// Closing stops waiting for the queue when no request could be sent for this long.
 const CLOSE_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The waiting requests for one shard.
+/// The waiting requests for one shard, or for the catalog.
 #[derive(Default)]
 pub(crate) struct OverflowQueue {
     /// Whether the thread is running. It changes only while `state` is locked.
@@ -61,8 +63,33 @@ impl OverflowQueue {
     }
 
     /// Whether every earlier request for `partition` has been sent.
-    pub(crate) fn is_idle_for(&self, partition: PartitionId) -> bool {
+    fn is_idle_for(&self, partition: PartitionId) -> bool {
         self.is_idle() || !self.state().request_counts_by_partition.contains_key(&partition)
+    }
+
+    /// Sends a request after the earlier ones for `partition`. `attempt` returns `None` at a limit,
+    /// and is then repeated.
+    pub(crate) fn submit<C: Send + 'static>(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        attempt: impl Fn() -> Option<C> + Send + 'static,
+    ) -> impl Future<Output = io::Result<C>> + Send + 'static {
+        let sent = self.is_idle_for(partition).then(&attempt).flatten().ok_or_else(|| {
+            self.push(partition, 0, move || {
+                loop {
+                    match attempt() {
+                        Some(call) => return call,
+                        None => thread::sleep(BUSY_RETRY_DELAY),
+                    }
+                }
+            })
+        });
+        async move {
+            match sent {
+                Ok(call) => Ok(call),
+                Err(queued) => queued?.await,
+            }
+        }
     }
 
     /// Runs `send`, which blocks until there is capacity, after the earlier ones. The future returns

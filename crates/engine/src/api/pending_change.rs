@@ -27,6 +27,11 @@ impl<T> Change<T> {
         Change::new(Ok(receiver))
     }
 
+    /// Whether the change was refused because too many are queued.
+    pub(crate) fn is_busy(&self) -> bool {
+        matches!(self.result_receiver, Err(ChangeError::Busy))
+    }
+
     /// Blocks until the change completes.
     ///
     /// # Errors

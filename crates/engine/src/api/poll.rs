@@ -5,7 +5,7 @@ use std::time::Duration;
 use corelog_storage::{ConsumerKey, From as Start, PollQuery};
 
 /// The default size limit of a poll, in bytes.
-const DEFAULT_MAX_BYTES: usize = 1 << 20;
+pub(crate) const DEFAULT_MAX_BYTES: usize = 1 << 20;
 
 /// The parameters of a poll: its start position and its limits.
 ///

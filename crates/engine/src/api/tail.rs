@@ -1,11 +1,16 @@
 //! Follows a partition as a stream of messages, with one long poll at a time.
 
+mod backwards;
+mod fetch_budget;
+mod merged;
+
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::iter::FusedIterator;
 use std::mem;
 use std::ops::{ControlFlow, Range};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{self, Context, ready};
 use std::time::{Duration, Instant};
 
@@ -20,6 +25,11 @@ use futures_timer::Delay;
 use crate::api::client::Client;
 use crate::api::poll::Poll;
 use crate::catalog::PartitionIncarnation;
+use backwards::Backwards;
+use fetch_budget::FetchShare;
+
+pub(crate) use fetch_budget::FetchBudget;
+pub(crate) use merged::{MergedItem, MergedTails};
 
 /// The timeout of a tail's polls. It is long, so that idle tails do no work.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(86_400);
@@ -67,6 +77,7 @@ pub enum TailError {
 /// | event | effect |
 /// | --- | --- |
 /// | no new messages | it waits in a long poll |
+/// | the shard has too many long polls | it polls without waiting, at least every 100 ms |
 /// | `Busy` | it retries after a pause of 1 to 100 ms |
 /// | its start is deleted already | it begins at the first stored message |
 /// | the engine closes | the stream ends |
@@ -86,6 +97,9 @@ pub struct Tail {
     has_begun: bool,
     at_log_end: AtLogEnd,
     buffered: Messages,
+    /// Limits the polls of a handle's reader.
+    share: Option<FetchShare>,
+    backwards: Option<Box<Backwards>>,
     state: TailState,
     /// The number of consecutive retries, which determines the backoff.
     consecutive_retries: u32,
@@ -168,6 +182,8 @@ impl Tail {
             has_begun: false,
             at_log_end: AtLogEnd::Wait,
             buffered: Messages::default(),
+            share: None,
+            backwards: None,
             state: TailState::Idle,
             consecutive_retries: 0,
             first_retry_at: None,
@@ -183,13 +199,39 @@ impl Tail {
         partition: PartitionIncarnation,
         start: Poll,
         end_offset: u64,
+        budget: &Arc<FetchBudget>,
     ) -> Tail {
         let tail = Tail::new(client, partition.id, Some(partition.incarnation), start);
-        Tail { end_offset, at_log_end: AtLogEnd::Stop, ..tail }
+        let share = Some(FetchShare::new(budget));
+        Tail { end_offset, at_log_end: AtLogEnd::Stop, share, ..tail }
     }
 
     pub(crate) fn set_at_log_end(&mut self, action: AtLogEnd) {
-        self.at_log_end = action;
+        // A poll in flight has the old timeout.
+        if mem::replace(&mut self.at_log_end, action) != action
+            && matches!(self.state, TailState::Polling { .. })
+        {
+            self.state = TailState::Idle;
+        }
+    }
+
+    /// Makes a bounded tail that does not wait return its remaining messages in reverse.
+    pub(crate) fn reverse(&mut self) {
+        self.backwards = self.share.take().map(|share| Box::new(Backwards::new(share)));
+    }
+
+    /// Continues with exactly `offsets`.
+    fn seek(&mut self, offsets: Range<u64>) {
+        self.query.from = Start::Offset(offsets.start);
+        self.end_offset = offsets.end;
+        self.has_begun = true;
+        (self.buffered, self.state) = (Messages::default(), TailState::Idle);
+    }
+
+    /// Whether it has fetched all messages up to the offset at which it stops.
+    fn is_complete(&self) -> bool {
+        let is_bounded = self.at_log_end == AtLogEnd::Stop || self.end_offset < u64::MAX;
+        is_bounded && matches!(self.query.from, Start::Offset(next) if next >= self.stop_offset())
     }
 
     /// The next message, or `None` at the end of the stream. Dropping the future loses no message.
@@ -224,7 +266,18 @@ impl Tail {
             let remaining = u32::try_from(self.stop_offset().saturating_sub(next).max(1));
             query.max_messages = query.max_messages.min(remaining.unwrap_or(u32::MAX));
         }
-        self.state = TailState::Polling { call: shard.poll(id, query), sent_at: Instant::now() };
+        if let Some(limit) = self.share.as_mut().map(FetchShare::begin_fetch)
+            && !limit.allows_whole_batches
+        {
+            query.max_bytes = query.max_bytes.min(limit.bytes);
+            query.max_messages = query.max_messages.min(limit.messages);
+        }
+        let mut call = shard.poll(id, query);
+        // The long polls that fill the shard's limit may never end.
+        if !query.max_wait.is_zero() && matches!(call.refusal(), Some(PollError::Busy)) {
+            call = shard.poll(id, PollQuery { max_wait: Duration::ZERO, ..query });
+        }
+        self.state = TailState::Polling { call, sent_at: Instant::now() };
     }
 
     /// Fixes the tail's start, at `start` if that is given, and the end of the log at its creation.
@@ -235,8 +288,10 @@ impl Tail {
             (_, unchanged) => unchanged,
         };
         match self.query.from {
-            Start::Offset(offset) => self.has_begun = offset >= bounds.visible_start,
-            Start::First => self.query.from = Start::Offset(bounds.visible_start),
+            Start::Offset(offset) if offset >= bounds.visible_start => self.has_begun = true,
+            Start::Offset(_) | Start::First => {
+                self.query.from = Start::Offset(bounds.visible_start)
+            }
             _ => {}
         }
         (self.initial_log_end, self.state) = (Some(bounds.visible), TailState::Idle);
@@ -279,16 +334,22 @@ impl Tail {
     }
 
     /// Returns `Break` if the tail stops for lack of messages.
-    fn handle_records(&mut self, records: Records, sent: Instant) -> ControlFlow<()> {
+    fn handle_records(&mut self, mut records: Records, sent: Instant) -> ControlFlow<()> {
+        if let Some(share) = &mut self.share
+            && share.end_fetch(records.len(), records.messages() as usize, records.lag() > 0)
+        {
+            records = records.to_owned();
+        }
         // Continue at the next offset, except after an empty poll by timestamp: a timestamp in the
         // future has no offset yet.
         if !(records.is_empty() && matches!(self.query.from, Start::Timestamp(_))) {
             self.query.from = Start::Offset(records.next_offset());
             self.has_begun = true;
         }
-        // A partition that is closing ends long polls immediately, so back off to avoid a busy
-        // loop.
-        if records.is_empty() && sent.elapsed() < self.poll_timeout() / 2 {
+        // A poll does not wait if the partition is closing or the shard has too many long polls, so
+        // back off to avoid a busy loop.
+        let ended_early = records.is_empty() && sent.elapsed() < self.poll_timeout() / 2;
+        if ended_early && !self.has_timed_out_while_busy() {
             self.back_off();
             return ControlFlow::Continue(());
         }
@@ -340,7 +401,15 @@ impl Tail {
 
     /// Returns the next message if it has been fetched already.
     #[inline]
-    pub(crate) fn next_buffered(&mut self) -> Option<Result<Record, FormatError>> {
+    fn next_fetched(&mut self) -> Option<Result<Record, FormatError>> {
+        match &mut self.backwards {
+            Some(backwards) => backwards.next_fetched().map(Ok),
+            None => self.next_buffered(),
+        }
+    }
+
+    #[inline]
+    fn next_buffered(&mut self) -> Option<Result<Record, FormatError>> {
         let next = self.buffered.next();
         if let Some(Ok(record)) = &next
             && record.offset() >= self.stop_offset()
@@ -356,15 +425,26 @@ impl Tail {
         &mut self,
         cx: &mut Context<'_>,
     ) -> task::Poll<Result<Option<Record>, TailError>> {
+        let Some(mut backwards) = self.backwards.take() else { return self.poll_forwards(cx) };
+        let next = backwards.poll_next(self, cx);
+        self.backwards = Some(backwards);
+        next
+    }
+
+    fn poll_forwards(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> task::Poll<Result<Option<Record>, TailError>> {
         loop {
             if let Some(record) = self.next_buffered().transpose()? {
                 return task::Poll::Ready(Ok(Some(record)));
             }
-            let is_bounded = self.at_log_end == AtLogEnd::Stop || self.end_offset < u64::MAX;
-            let is_complete = is_bounded
-                && matches!(self.query.from, Start::Offset(next) if next >= self.stop_offset());
+            let is_complete = self.is_complete();
             match &mut self.state {
-                TailState::Idle if is_complete => return task::Poll::Ready(Ok(None)),
+                TailState::Idle if is_complete => {
+                    self.share.iter_mut().for_each(FetchShare::release);
+                    return task::Poll::Ready(Ok(None));
+                }
                 TailState::Idle => {
                     self.fail_if_deleted_or_purged()?;
                     self.send_request();
@@ -417,6 +497,7 @@ impl Tail {
     }
 
     fn terminate(&mut self) {
+        (self.share, self.backwards) = (None, None);
         (self.buffered, self.state) = (Messages::default(), TailState::Ended);
     }
 }

@@ -8,9 +8,9 @@ use std::task::{Context, Poll, ready};
 use std::thread::{self, ThreadId};
 use std::{io, mem};
 
-use corelog_format::Message;
+use corelog_format::AsMessage;
 use corelog_shard::{AppendCall, AppendError, Attempt, ShardThread};
-use corelog_storage::{Ack, Appended, Run};
+use corelog_storage::{Ack, Appended, Position, Run};
 
 use super::Topic;
 use super::binding::Binding;
@@ -72,10 +72,12 @@ enum Stage {
 struct SentFromQueue(Option<(AppendCall, Arc<Lane>, Origin)>);
 
 impl Append {
-    /// Appends `messages` as one batch, after the earlier requests of all handles.
-    pub(super) fn start<'a>(
+    /// Appends `messages` as one batch, after the earlier requests of all handles. If `offset`
+    /// is given, the batch is stored only there.
+    pub(super) fn start(
         topic: &Topic,
-        messages: impl IntoIterator<Item = Message<'a>>,
+        offset: Option<u64>,
+        messages: impl IntoIterator<Item: AsMessage>,
     ) -> Self {
         let (binding, lane) = (Arc::clone(&topic.binding), Arc::clone(&topic.lane));
         let run = lane.sequence.current_run();
@@ -84,7 +86,7 @@ impl Append {
             number: appends.made.replace(appends.made.get() + 1),
             run: run.number(),
         });
-        let stage = submit(topic, messages, run, origin).unwrap_or_else(|error| {
+        let stage = submit(topic, offset, messages, run, origin).unwrap_or_else(|error| {
             lane.begin_refusal(origin, &error);
             Stage::Refused(error)
         });
@@ -108,7 +110,7 @@ impl Append {
 
     pub(super) fn wait(mut self) -> Result<Appended> {
         if ShardThread::is_current() && !self.is_refused() {
-            return Err(AppendError::OnShard.into());
+            return Err(Error::from(AppendError::OnShard).about(&self.lane.subject));
         }
         match mem::replace(&mut self.stage, Stage::Done) {
             Stage::Sent(call) => self.finish(Some(call.wait())),
@@ -131,21 +133,22 @@ impl Append {
         count_as_seen(self.origin.thread);
         match (mem::replace(&mut self.stage, Stage::Done), response) {
             (_, Some(response)) => response.map_err(|error| {
-                self.lane.see_failure(self.origin);
-                self.binding.explain(error)
+                self.lane.see_failure(self.origin, &error);
+                self.binding.explain(error).about(&self.lane.subject)
             }),
             (Stage::Refused(error), None) => {
                 self.lane.end_refusal(self.origin);
-                Err(error)
+                Err(error.about(&self.lane.subject))
             }
             _ => panic!("an append was polled after it had completed"),
         }
     }
 }
 
-fn submit<'a>(
+fn submit(
     topic: &Topic,
-    messages: impl IntoIterator<Item = Message<'a>>,
+    offset: Option<u64>,
+    messages: impl IntoIterator<Item: AsMessage>,
     run: Run,
     origin: Origin,
 ) -> Result<Stage> {
@@ -156,7 +159,8 @@ fn submit<'a>(
         topic.lane.expect_early_ack();
     }
     let (client, queue) = (binding.append_client(), binding.overflow_queue(id));
-    let prepared = client.prepare_append(id, messages, topic.ack, run)?;
+    let position = offset.map(|offset| Position { incarnation: topic.lane.incarnation, offset });
+    let prepared = client.prepare_append(id, messages, topic.ack, run, position)?;
     let attempt = if queue.is_idle() { prepared.try_send(client) } else { Attempt::Busy(prepared) };
     let prepared = match attempt {
         Attempt::Sent(call) => return Ok(Stage::Sent(call)),

@@ -2,11 +2,10 @@
 //! a limit.
 
 use std::collections::HashMap;
-use std::future::{Future, IntoFuture};
+use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use corelog_format::Identifier;
@@ -22,7 +21,8 @@ use crate::api::dropped_failures::AppendTarget;
 use crate::api::engine::HandleClients;
 use crate::api::overflow_queue::OverflowQueue;
 use crate::api::pending_change::Change;
-use crate::catalog::{CatalogModel, ChangeError, Resolved};
+use crate::api::tail::FetchBudget;
+use crate::catalog::{CatalogModel, Resolved};
 use crate::error::TopicError;
 use crate::limits::BUSY_RETRY_DELAY;
 use crate::{Client, Error, Result};
@@ -188,29 +188,18 @@ impl Binding {
         id: PartitionId,
         call: impl Fn(&corelog_shard::Client) -> Call<V, E> + Send + 'static,
     ) -> impl Future<Output = Result<V>> + Send + 'static {
-        let (binding, queue) = (Arc::clone(self), self.overflow_queue(id));
-        let attempt = move |client: &corelog_shard::Client| {
-            Some(call(client)).filter(|call| !call.refusal().is_some_and(E::is_busy))
+        let binding = Arc::clone(self);
+        let attempt = move || {
+            let call = call(&binding.client().shard_client);
+            Some(call).filter(|call| !call.refusal().is_some_and(E::is_busy))
         };
-        let client = &self.client().shard_client;
-        let sent = queue.is_idle_for(id).then(|| attempt(client)).flatten().ok_or_else(|| {
-            let client = client.clone();
-            queue.push(id, 0, move || {
-                loop {
-                    match attempt(&client) {
-                        Some(call) => return call,
-                        None => thread::sleep(BUSY_RETRY_DELAY),
-                    }
-                }
-            })
-        });
-        async move {
-            let call = match sent {
-                Ok(call) => call,
-                Err(queued) => queued?.await?,
-            };
-            call.await.map_err(|error| binding.explain(error))
-        }
+        let sent = self.overflow_queue(id).submit(id, attempt);
+        let binding = Arc::clone(self);
+        async move { sent.await?.await.map_err(|error| binding.explain(error)) }
+    }
+
+    pub(super) fn fetch_budget(&self) -> &Arc<FetchBudget> {
+        &self.clients.fetch_budget
     }
 
     pub(super) fn overflow_queue(&self, id: PartitionId) -> &Arc<OverflowQueue> {
@@ -223,12 +212,14 @@ pub(super) type Submitted<T> = Pin<Box<dyn Future<Output = Result<T>> + Send>>;
 
 /// Submits a change to `catalog`, after the earlier changes of all handles.
 pub(super) fn submit_change<T: Send + 'static>(
-    _clients: &HandleClients,
+    clients: &HandleClients,
     catalog: Catalog,
     change: impl Fn(&Catalog) -> Change<T> + Send + 'static,
 ) -> Submitted<T> {
-    let changed = retry_while_busy(move || change(&catalog));
-    Box::pin(async move { Ok(changed.await?) })
+    let attempt = move || Some(change(&catalog)).filter(|change| !change.is_busy());
+    // One id for all changes keeps them in order.
+    let sent = clients.catalog_overflow_queue.submit(PartitionId::new(0, 0, 0), attempt);
+    Box::pin(async move { Ok(sent.await?.await?) })
 }
 
 /// The prefix of the errors of the topic `name`, which is `stream/topic`.
@@ -236,22 +227,28 @@ pub(super) fn topic_subject(name: &str) -> Arc<str> {
     format!("topic {name:?}").into()
 }
 
-/// Makes the first attempt now, and further ones with backoff while the result is `Busy`.
+/// Makes the first attempt now, and further ones while the result is `Busy`. Those depend on the
+/// future being polled, so this is only for requests that change nothing.
 pub(super) fn retry_while_busy<T, E: MayBeBusy, F>(
     attempt: impl Fn() -> F + Send + 'static,
 ) -> Pin<Box<dyn Future<Output = Result<T, E>> + Send>>
 where
-    F: IntoFuture<Output = Result<T, E>, IntoFuture: Send + 'static>,
+    F: Future<Output = Result<T, E>> + Send + 'static,
 {
-    let (mut result, mut delay) = (attempt().into_future(), BUSY_RETRY_DELAY);
+    let mut result = attempt();
+    // The first refusal may be long past, so the second attempt is made at once.
+    let mut delay = Duration::ZERO;
     Box::pin(async move {
         loop {
             match result.await {
                 Err(error) if error.is_busy() => {}
                 done => return done,
             }
-            Delay::new(delay).await;
-            (result, delay) = (attempt().into_future(), RETRY_DELAY_MAX.min(2 * delay));
+            if !delay.is_zero() {
+                Delay::new(delay).await;
+            }
+            result = attempt();
+            delay = (2 * delay).clamp(BUSY_RETRY_DELAY, RETRY_DELAY_MAX);
         }
     })
 }
@@ -264,12 +261,6 @@ pub(super) trait MayBeBusy {
 impl MayBeBusy for AppendError {
     fn is_busy(&self) -> bool {
         matches!(self, AppendError::Busy)
-    }
-}
-
-impl MayBeBusy for ChangeError {
-    fn is_busy(&self) -> bool {
-        matches!(self, ChangeError::Busy)
     }
 }
 

@@ -7,8 +7,8 @@ use corelog_format::Identifier;
 use corelog_storage::ConsumerKey;
 
 use super::{Pending, Reader, Topic};
-use crate::Result;
 use crate::error::TopicError;
+use crate::{Poll, Record, Result};
 
 /// A named position in a partition, which survives restarts; from [`Topic::consumer`]. It is cheap to
 /// clone, `Send` and `Sync`.
@@ -17,7 +17,10 @@ use crate::error::TopicError;
 /// message after processing it therefore processes every message at least once. Readers of the same
 /// consumer do not divide its messages among them.
 ///
-/// From its creation, a consumer holds retention in its partition: size and age limits delete no
+/// The consumer of a handle that has selected no partition covers all of them, with a position in
+/// each. It commits with [`commit_record`](Consumer::commit_record).
+///
+/// From its creation, a consumer holds retention in its partitions: size and age limits delete no
 /// message that it has yet to commit, however long it is idle. If the disk then nearly fills up, the
 /// partition refuses appends. [Delete](Consumer::delete) a consumer that is no longer used.
 #[derive(Debug, Clone)]
@@ -62,8 +65,9 @@ impl Consumer {
     /// Reads the messages after the last committed one, or all messages if none was committed. Later
     /// commits do not affect the reader.
     pub fn read(&self) -> Reader {
-        let start = self.offset_after_commit();
-        self.topic.read(..).starting_at(start)
+        Reader::new(&self.topic, Poll::first(), u64::MAX, |partition| {
+            Some(self.in_partition(partition.clone()).offset_after_commit())
+        })
     }
 
     /// Records that the messages up to and including `offset` are processed; pass
@@ -85,6 +89,14 @@ impl Consumer {
         }
     }
 
+    /// Like [`Consumer::commit`] for the offset of `record`, in the partition that it was read from.
+    pub fn commit_record(&self, record: &Record) -> Pending<()> {
+        match self.topic.partition(record.partition()) {
+            Ok(partition) => self.in_partition(partition).commit(record.offset()),
+            Err(error) => self.topic.failed(error),
+        }
+    }
+
     /// Returns the offset of the next message to process. [Trimming](Topic::trim) to it deletes the
     /// processed messages.
     pub fn position(&self) -> Pending<u64> {
@@ -101,6 +113,10 @@ impl Consumer {
             binding
                 .change(move |catalog, stream, topic| catalog.delete_group(stream, topic, group)),
         )
+    }
+
+    fn in_partition(&self, partition: Topic) -> Consumer {
+        Consumer::new(partition, Arc::clone(&self.name), self.group_id)
     }
 
     /// Returns the offset after the last committed one, or 0.

@@ -15,6 +15,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId};
 
 use corelog_io::counted::Mutex;
+use corelog_shard::AppendError;
 use corelog_storage::{Run, Sequence};
 
 use crate::api::dropped_failures::{AppendTarget, DroppedFailures};
@@ -124,7 +125,10 @@ impl Lane {
     }
 
     /// Handles a failure on the shard that the program has seen.
-    pub(super) fn see_failure(&self, origin: Origin) {
+    pub(super) fn see_failure(&self, origin: Origin, error: &AppendError) {
+        if is_conflict(error) {
+            return;
+        }
         let seen = &mut self.state().last_seen_failure;
         if seen.is_none_or(|seen| !seen.implies(origin)) {
             *seen = Some(origin);
@@ -133,7 +137,10 @@ impl Lane {
     }
 
     /// Handles a failure on the shard whose result was dropped.
-    pub(super) fn drop_failure(&self, origin: Origin, error: &dyn std::fmt::Display) {
+    pub(super) fn drop_failure(&self, origin: Origin, error: &AppendError) {
+        if is_conflict(error) {
+            return self.record_dropped_failure(origin, error);
+        }
         let is_unknown = self.state().last_seen_failure.is_none_or(|seen| !seen.implies(origin));
         if is_unknown {
             self.record_dropped_failure(origin, error);
@@ -176,6 +183,12 @@ impl Origin {
     fn implies(self, other: Origin) -> bool {
         (self.thread, self.run) == (other.thread, other.run) && self.number <= other.number
     }
+}
+
+/// A conflict does not end its run: a writer that repeats its batches continues after those that are
+/// stored already.
+fn is_conflict(error: &AppendError) -> bool {
+    matches!(error, AppendError::Conflict { .. })
 }
 
 fn earlier_failure(cause: &dyn std::fmt::Display) -> Error {

@@ -4,7 +4,9 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `open` | opening an engine with simple defaults, and getting a topic |
+//! | `operate` | backups and statistics |
 //! | `topic`, `consumer`, `reader` | the handles |
+//! | `truncate` | the requests that move the end of a log |
 //! | `binding` | the tie to one topic, and requests that wait at a limit |
 //! | `append`, `lane` | an append in flight, and what a failed one means for the others |
 //! | `pending` | the result of a request, for blocking and async callers |
@@ -17,9 +19,11 @@ mod binding;
 mod consumer;
 mod lane;
 mod open;
+mod operate;
 mod pending;
 mod reader;
 mod topic;
+mod truncate;
 
 pub use consumer::Consumer;
 pub use pending::Pending;

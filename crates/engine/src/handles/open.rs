@@ -153,7 +153,8 @@ impl Lookup {
     fn find(self) -> impl Future<Output = Result<Option<Binding>>> + Send + 'static {
         let finish_changes =
             |lookup: &Lookup| lookup.change(|catalog, _, _| catalog.finish_earlier_changes());
-        let settled = self.bind().filter(|it| matches!(it.may_be_altered(), Ok(false)));
+        let is_idle = self.clients.catalog_overflow_queue.is_idle();
+        let settled = self.bind().filter(|it| is_idle && matches!(it.may_be_altered(), Ok(false)));
         let found = settled.ok_or_else(|| finish_changes(&self));
         async move {
             let mut finished = match found {

@@ -29,7 +29,8 @@ use crate::{Error, Poll, Record, Result, TopicConfig, TopicUpdate};
 ///
 /// A topic has one or more partitions. Each is a log with its own offsets, which count its messages from
 /// 0. If the topic has several, select one with [`partition`](Topic::partition) or
-/// [`partition_for`](Topic::partition_for) before you append, read or trim.
+/// [`partition_for`](Topic::partition_for) before you append, get or trim. Without a selection,
+/// readers and consumers cover all partitions.
 ///
 /// # Errors
 /// Every request fails with [`TopicError::Deleted`] once the topic is deleted, even if a new one has its
@@ -76,7 +77,7 @@ impl Topic {
     /// An [`AppendError`](crate::error::AppendError), such as `Build` for a message above 64 MiB, or
     /// `Storage` for a full or failed disk.
     pub fn append(&self, message: impl AsMessage) -> Pending<u64> {
-        Pending::from_append(Append::start(self, [message.as_message()]), |it| it.base_offset)
+        Pending::from_append(Append::start(self, None, [message]), |it| it.base_offset)
     }
 
     /// Appends `messages` as one batch, and returns their offsets once they are durable. Either all are
@@ -84,13 +85,38 @@ impl Topic {
     ///
     /// # Errors
     /// The errors of [`Topic::append`]. `Build` also if there is no message, or if together they exceed
-    /// 64 MiB.
+    /// 64 MiB; the iterator is not advanced any further then.
     pub fn append_all(&self, messages: impl IntoIterator<Item: AsMessage>) -> Pending<Range<u64>> {
-        let messages = Vec::from_iter(messages);
-        Pending::from_append(
-            Append::start(self, messages.iter().map(AsMessage::as_message)),
-            |it| it.base_offset..it.base_offset + u64::from(it.message_count),
-        )
+        self.append_batch(None, messages)
+    }
+
+    /// Like [`Topic::append_all`], but stores the batch only if its first message gets `offset`. Of
+    /// several writers that race for an offset, exactly one succeeds.
+    ///
+    /// A partition's only writer can repeat the same batch at the same offset after any error or
+    /// crash, so that it is stored once. It may have several such appends in flight; writers that race
+    /// must await each result instead. [`Client::append_if`](crate::Client::append_if) has the details.
+    ///
+    /// # Errors
+    /// [`Conflict`](crate::error::AppendError::Conflict) with the actual end of the log. All messages
+    /// before that end have reached the handle's level. `Replaced` if the topic was purged after the
+    /// engine returned the handle. Also the errors of `append_all`.
+    pub fn append_at(
+        &self,
+        offset: u64,
+        messages: impl IntoIterator<Item: AsMessage>,
+    ) -> Pending<Range<u64>> {
+        self.append_batch(Some(offset), messages)
+    }
+
+    fn append_batch(
+        &self,
+        offset: Option<u64>,
+        messages: impl IntoIterator<Item: AsMessage>,
+    ) -> Pending<Range<u64>> {
+        Pending::from_append(Append::start(self, offset, messages), |it| {
+            it.base_offset..it.base_offset + u64::from(it.message_count)
+        })
     }
 
     /// Returns a handle whose appends and commits complete at the
@@ -154,6 +180,9 @@ impl Topic {
 
     /// Reads the messages whose offsets are in the range `offsets`, such as `..`, `100..` or `5..10`.
     /// If the start of the range is deleted, it begins at the first stored message.
+    ///
+    /// If no partition is selected, this and the other reading methods apply to each partition that
+    /// the topic has now.
     pub fn read(&self, offsets: impl RangeBounds<u64>) -> Reader {
         let start = match offsets.start_bound() {
             Bound::Included(&offset) => Poll::offset(offset),
@@ -367,7 +396,7 @@ impl Topic {
         self.pending(async move { response?.await.map(finish) })
     }
 
-    fn bounds<T: Send + 'static>(&self, finish: fn(LogBounds) -> T) -> Pending<T> {
+    pub(super) fn bounds<T: Send + 'static>(&self, finish: fn(LogBounds) -> T) -> Pending<T> {
         match has_unawaited_changes() {
             true => self.request(corelog_shard::Client::bounds_after_appends, finish),
             // This does not wait for the appends of other threads. A visible end of 0 changes nothing.
@@ -382,18 +411,27 @@ impl Topic {
         self.pending(async move { altered.await.map(drop) })
     }
 
+    /// Returns a tail for the selected partition, which starts once it is given the log's bounds.
+    pub(super) fn tail(&self, start: Poll, end_offset: u64) -> Result<Tail> {
+        let id = self.id()?;
+        let Some(incarnation) = self.binding.look_up(|model| model.incarnation(id))? else {
+            return Err(self.missing_partition_error(id.partition, self.partition_count()?));
+        };
+        let partition = PartitionIncarnation { id, incarnation };
+        let client = self.binding.client().clone();
+        Ok(Tail::bounded(client, partition, start, end_offset, self.binding.fetch_budget()))
+    }
+
+    /// Returns a handle for the selected partition, or else one for each.
+    pub(super) fn covered_partitions(&self) -> Result<Vec<Topic>> {
+        let numbers = self.partition_numbers()?;
+        let count = numbers.end;
+        // A topic without partitions has no partition 0.
+        (numbers.start..count.max(1)).map(|number| self.select(number, count)).collect()
+    }
+
     fn read_from(&self, start: Poll, end_offset: u64) -> Reader {
-        let tail = self.id().and_then(|id| {
-            let Some(incarnation) = self.binding.look_up(|model| model.incarnation(id))? else {
-                return Err(self.missing_partition_error(id.partition, self.partition_count()?));
-            };
-            let partition = PartitionIncarnation { id, incarnation };
-            Ok(Tail::bounded(self.binding.client().clone(), partition, start, end_offset))
-        });
-        match tail {
-            Ok(tail) => Reader::new(Arc::clone(&self.binding), self.bounds(Into::into), tail),
-            Err(error) => Reader::failed(Arc::clone(&self.binding), error),
-        }
+        Reader::new(self, start, end_offset, |_| None)
     }
 }
 

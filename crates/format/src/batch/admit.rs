@@ -9,7 +9,7 @@ use crate::{FormatError, FormatErrorKind, checksum};
 
 use super::frame_iteration::for_each_frame;
 use super::header::CHECKSUMMED_HEADER_LEN;
-use super::{BATCH_HEADER_LEN, BatchBuilder, BatchHeader, BuildError, Message, UnverifiedBatch};
+use super::{AsMessage, BATCH_HEADER_LEN, BatchBuilder, BatchHeader, BuildError, UnverifiedBatch};
 
 const CHECKSUM_LEN: usize = frame_header::CHECKSUM.size;
 
@@ -56,11 +56,11 @@ pub fn admit_with(bytes: &[u8], scratch: Vec<u8>) -> Result<Admitted, FormatErro
 ///
 /// # Errors
 /// The errors of [`BatchBuilder::build`].
-pub fn build_admitted<'a>(
-    messages: impl IntoIterator<Item = Message<'a>>,
+pub fn build_admitted(
+    messages: impl IntoIterator<Item: AsMessage>,
     scratch: impl FnOnce() -> Vec<u8>,
 ) -> Result<(Vec<u8>, Admitted), BuildError> {
-    let bytes = BatchBuilder::build(messages)?;
+    let bytes = BatchBuilder::build_from(messages)?;
     let scratch = if Admitted::needs_scratch(&bytes) { scratch() } else { Vec::new() };
     // The frames need not be hashed again: the builder has just computed their checksums, and no
     // other code has had access to the bytes.

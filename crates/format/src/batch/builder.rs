@@ -10,7 +10,8 @@ use crate::checksum::{self, BufferedXxh3};
 use crate::layout::frame_header as at;
 
 use super::{
-    BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, BuildError, FRAME_HEADER_LEN, Frame, Message,
+    AsMessage, BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, BuildError, FRAME_HEADER_LEN, Frame,
+    Message,
 };
 
 /// The maximum number of bytes that `build` preallocates for frames. It caps an estimate that is
@@ -61,15 +62,23 @@ impl BatchBuilder {
     pub fn build<'a>(
         messages: impl IntoIterator<Item = Message<'a>>,
     ) -> Result<Vec<u8>, BuildError> {
+        BatchBuilder::build_from(messages)
+    }
+
+    /// Like [`BatchBuilder::build`]. It takes no item after the one that is refused.
+    pub(super) fn build_from(
+        messages: impl IntoIterator<Item: AsMessage>,
+    ) -> Result<Vec<u8>, BuildError> {
         let mut messages = messages.into_iter();
         let first = messages.next().ok_or(BuildError::Empty)?;
+        let first = first.as_message();
         // Messages tend to have similar sizes, so an estimate from the first message usually avoids
         // reallocations.
         let frames = first.min_frame_len().saturating_mul(messages.size_hint().0.saturating_add(1));
         let mut builder =
             BatchBuilder::with_capacity(BATCH_HEADER_LEN + frames.min(PREALLOCATION_BYTES_MAX));
         builder.push(first)?;
-        messages.try_for_each(|message| builder.push(message))?;
+        messages.try_for_each(|message| builder.push(message.as_message()))?;
         let mut batch = builder.finish()?;
         // The engine's memory limits count a batch's length and not its capacity, so release the
         // excess of an overestimate.

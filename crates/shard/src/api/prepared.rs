@@ -1,7 +1,7 @@
 //! An append that is encoded on one thread, and may wait for capacity on another.
 
-use corelog_format::Message;
-use corelog_storage::{Ack, Run};
+use corelog_format::AsMessage;
+use corelog_storage::{Ack, Position, Run};
 
 use crate::api::client::{AppendCall, Client, Submission, UnsentBatch};
 use crate::api::waitable::Waitable;
@@ -19,19 +19,23 @@ pub struct PreparedAppend {
 
 impl Client {
     /// Encodes `messages` like [`Client::append_messages`], without appending them. The append
-    /// belongs to `run`.
+    /// belongs to `run`. With a `position`, it is conditional, like [`Client::append_if`].
     ///
     /// # Errors
     /// `Build` if the messages do not form one batch.
-    pub fn prepare_append<'a>(
+    pub fn prepare_append(
         &self,
         partition: PartitionId,
-        messages: impl IntoIterator<Item = Message<'a>>,
+        messages: impl IntoIterator<Item: AsMessage>,
         ack: Ack,
         run: Run,
+        position: Option<Position>,
     ) -> Result<PreparedAppend, AppendError> {
-        let batch = UnsentBatch::Verified(self.build_batch(partition, messages)?.in_run(run));
-        Ok(PreparedAppend { partition, batch, ack })
+        let mut batch = self.build_batch(partition, messages)?.in_run(run);
+        if let Some(position) = position {
+            batch = batch.only_at(position);
+        }
+        Ok(PreparedAppend { partition, batch: UnsentBatch::Verified(batch), ack })
     }
 }
 

@@ -18,12 +18,18 @@ use corelog_format::{
 pub struct Record {
     /// Exactly one frame, with a checked layout.
     frame: Bytes,
+    partition: u32,
     offset: u64,
     timestamp: u64,
     origin_timestamp: u64,
 }
 
 impl Record {
+    /// The number of its partition within the topic.
+    pub fn partition(&self) -> u32 {
+        self.partition
+    }
+
     /// The position in the partition, as used by polls and stored consumer offsets.
     pub fn offset(&self) -> u64 {
         self.offset
@@ -82,6 +88,7 @@ impl Record {
 impl fmt::Debug for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Record")
+            .field("partition", &self.partition)
             .field("offset", &self.offset)
             .field("timestamp", &self.timestamp)
             .field("origin_timestamp", &self.origin_timestamp)
@@ -107,6 +114,7 @@ pub struct Messages {
 /// The batch that is being read.
 #[derive(Clone, Copy, Default)]
 struct CurrentBatch {
+    partition: u32,
     messages_left: u32,
     bytes_left: usize,
     timestamp: u64,
@@ -127,6 +135,8 @@ impl Messages {
         // batch that another server wrote, the frames' `offset_delta`s may be arbitrary.
         self.next_offset = self.next_offset.max(header.base_offset);
         self.batch = CurrentBatch {
+            // The shard has checked that this is the number of the polled partition.
+            partition: header.partition_id as u32,
             messages_left: header.message_count,
             bytes_left: header.batch_length as usize - BATCH_HEADER_LEN,
             timestamp: header.base_timestamp,
@@ -139,7 +149,8 @@ impl Messages {
         if self.batch.messages_left == 0 {
             self.begin_batch()?;
         }
-        let CurrentBatch { messages_left, bytes_left, timestamp, origin_timestamp } = self.batch;
+        let CurrentBatch { partition, messages_left, bytes_left, timestamp, origin_timestamp } =
+            self.batch;
         let stated = Frame::stated(self.peek_contiguous(FRAME_HEADER_LEN)?);
         // A bad frame header, or a length that runs past the batch, needs no check here:
         // `Frame::parse` reports both below.
@@ -154,7 +165,7 @@ impl Messages {
         let offset = self.next_offset;
         self.next_offset = offset.saturating_add(1);
         let origin_timestamp = origin_timestamp.saturating_add(delta.into());
-        Ok(Record { frame: self.take(len), offset, timestamp, origin_timestamp })
+        Ok(Record { frame: self.take(len), partition, offset, timestamp, origin_timestamp })
     }
 
     /// The next `len` bytes, which are first joined into one slice if they straddle several.
