@@ -216,8 +216,7 @@ fn run_tier_take_over(
     report_orphaned_bucket_objects(&taken.unlisted);
     if taken.changes.iter().any(|(_, change)| matches!(change, Adjustment::Extended(_))) {
         print_report_line(
-            "The next start downloads the adopted messages, and logs that as repairs. Before starting \
-             an older release, run this one until corelog_damaged_segments stays 0.",
+            "The next start downloads the adopted messages, and logs that as repairs.",
         );
     }
     print_report_line(&format!(

@@ -9,7 +9,7 @@ use corelog::EngineBuilder;
 use corelog::error::{self as engine, HandOverError, LockError, TakeOverError};
 use corelog::format::names;
 use corelog::machine::{Resources, raise_soft_limits};
-use corelog::tier::{Adjustment, HandOverProgress, OnDivergence, Restored, TakenOver, Tier};
+use corelog::tier::{HandOverProgress, OnDivergence, Restored, TakenOver, Tier};
 use corelog_tier::{Location, OpenError};
 
 use crate::Config;
@@ -128,26 +128,12 @@ pub fn take_over(
 ) -> Result<TakenOver, ProcedureError> {
     let owned = [names::CATALOG_FILE, names::LOCK_FILE].map(|name| config.data.join(name));
     with_tier(config, owned.iter().find(|file| file.exists()).unwrap_or(&config.data), |tier| {
-        let taken = corelog::tier::take_over(&config.data, tier, on_divergence).map_err(
-            |error| match error {
-                TakeOverError::Lock(LockError::Held { dir, pid }) => {
-                    ProcedureError::Running { dir, pid }
-                }
-                error => ProcedureError::TakeOver(error),
-            },
-        )?;
-        // Opening the engine advances each partition's end offset past the messages that were
-        // adopted from the bucket. Do that here, because the next start may be of an older release,
-        // which would not advance it and would assign those offsets again.
-        if taken.changes.iter().any(|(_, change)| matches!(change, Adjustment::Extended(_))) {
-            drop(
-                offline_engine_builder(config)
-                    .tier(tier.clone())
-                    .open()
-                    .map_err(ProcedureError::Open)?,
-            );
-        }
-        Ok(taken)
+        corelog::tier::take_over(&config.data, tier, on_divergence).map_err(|error| match error {
+            TakeOverError::Lock(LockError::Held { dir, pid }) => {
+                ProcedureError::Running { dir, pid }
+            }
+            error => ProcedureError::TakeOver(error),
+        })
     })
 }
 

@@ -36,7 +36,6 @@ pub fn administer(
     let runtime = runtime.map_err(|error| failed(node, error.to_string()))?;
     let (mut address, mut since, mut last) = (node.to_owned(), Instant::now(), String::new());
     let (mut is_repeated, mut was_reached) = (false, false);
-    let levels_at = |address: &str| runtime.block_on(query_feature_levels(credentials, address));
     loop {
         let sent = Request::Admin { action: action.clone(), is_repeated };
         // `Init` reads every partition, so it gets a longer timeout.
@@ -44,14 +43,6 @@ pub fn administer(
             if *action == Action::Init { 20 * NO_PROGRESS_TIMEOUT } else { NO_PROGRESS_TIMEOUT };
         let step = match runtime.block_on(request(credentials, 0, &address, &sent, timeout)) {
             Ok((Reply::Admin(step), _)) => step,
-            Err(error)
-                if is_disconnected(&error)
-                    && matches!(action, Action::Upgrade | Action::Amend(_))
-                    && levels_at(&address).is_ok_and(|levels| levels.supported == 1) =>
-            {
-                let why = "this node runs an older release; upgrade it first";
-                return Err(failed(&address, why.to_owned()));
-            }
             Ok(_) => return Err(failed(&address, unexpected_message().to_string())),
             Err(error)
                 if error.kind() == io::ErrorKind::PermissionDenied
@@ -72,8 +63,10 @@ pub fn administer(
         was_reached = true;
         let why = match step {
             AdminAttemptOutcome::Done(mut status) => {
-                let levels = levels_at(&address).unwrap_or_default();
-                let missing = levels.missing_messages.unwrap_or_default();
+                let levels = runtime
+                    .block_on(query_feature_levels(credentials, &address))
+                    .unwrap_or_default();
+                let missing = levels.missing_messages;
                 for member in &mut status.members {
                     member.missing_messages = missing.get(&member.id).copied().unwrap_or(0);
                 }

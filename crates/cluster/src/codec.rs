@@ -54,28 +54,6 @@ pub(crate) fn newer_release_error(what: &str) -> io::Error {
     )
 }
 
-/// Serde functions for an optional last field of a message. Older releases neither send the field
-/// nor read it.
-pub(crate) mod optional_last_field {
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    pub(crate) fn serialize<T: Serialize, S: Serializer>(
-        value: &Option<T>,
-        to: S,
-    ) -> Result<S::Ok, S::Error> {
-        match value {
-            Some(value) => value.serialize(to),
-            None => to.serialize_unit(),
-        }
-    }
-
-    pub(crate) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
-        from: D,
-    ) -> Result<Option<T>, D::Error> {
-        Ok(T::deserialize(from).ok())
-    }
-}
-
 /// Implements [`Codec`] for each listed type, given its conversions to and from its serialised
 /// form.
 macro_rules! codecs {

@@ -353,7 +353,7 @@ fn collect_node_view(node: &RunningNode, metrics: &Metrics, is_majority_full: bo
     let has_send = || uncommitted.clone().any(|it| batch_of(it).is_some());
     let other_vote = |id| node.store.peers.recent_report(id).filter(|it| !it.is_suspect).map(drop);
     let level_allows_holes = state.level >= FeatureLevel::Two;
-    let applied_by = |id| Some((id, node.store.peers.catch_up_progress(id)?.0.applied?));
+    let applied_by = |id| Some((id, node.store.peers.catch_up_progress(id)?.0.applied));
     NodeView {
         status,
         peer_reports: node.store.peers.recent_reports(),

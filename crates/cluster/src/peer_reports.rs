@@ -9,9 +9,7 @@ use tokio::task::JoinHandle;
 
 use crate::clock::now_us;
 use crate::entry::FeatureLevel;
-use crate::net::peers::{
-    ApplyProgressReport, CatchUpProgressReport, NodeReport, NodeReportDetails, QueryResponse,
-};
+use crate::net::peers::{ApplyProgressReport, NodeReport, NodeReportDetails, QueryResponse};
 use crate::shared_state::RunningNode;
 use crate::tasks::spawn;
 
@@ -46,18 +44,16 @@ pub(crate) fn build_own_report(node: &RunningNode, applied: u64) -> QueryRespons
         spare_bytes: capacity.bytes_available_for_appends(),
         is_exhausted: capacity.is_exhausted(),
         client: node.shared.options.addresses.client.clone(),
-        progress: Some(CatchUpProgressReport {
-            position: (state.next_to_apply(), staged.fold(0, u64::saturating_add)),
-            missing_messages: state.missing_messages,
-            problem: status.problem.clone(),
-            applied: Some(ApplyProgressReport {
-                steps,
-                membership_index: membership.log_id().map_or(0, |it| it.index),
-                members: membership.nodes().map(|(id, _)| *id).collect(),
-            }),
-        }),
+        position: (state.next_to_apply(), staged.fold(0, u64::saturating_add)),
+        missing_messages: state.missing_messages,
+        problem: status.problem.clone(),
+        applied: ApplyProgressReport {
+            steps,
+            membership_index: membership.log_id().map_or(0, |it| it.index),
+            members: membership.nodes().map(|(id, _)| *id).collect(),
+        },
     };
-    QueryResponse::Report(report, Some(details))
+    QueryResponse::Report(report, details)
 }
 
 /// Periodically refreshes the peers' reports. Never returns.

@@ -85,9 +85,12 @@ async fn handle_connection(
         (Request::Levels, _) => Reply::Levels(FeatureLevelInfo {
             current: shared.status().level,
             supported: FeatureLevel::HIGHEST as u32,
-            missing_messages: Some(
-                shared.status().members.iter().map(|it| (it.id, it.missing_messages)).collect(),
-            ),
+            missing_messages: shared
+                .status()
+                .members
+                .iter()
+                .map(|it| (it.id, it.missing_messages))
+                .collect(),
         }),
         (Request::Join { .. }, None) => Reply::Admin(AdminAttemptOutcome::Blocked(problem())),
         (_, None) => Reply::Refused(problem()),

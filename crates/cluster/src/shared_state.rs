@@ -201,16 +201,6 @@ impl RunningNode {
         Some(self.raft.as_leader().ok()?.to_committed_leader_id())
     }
 
-    /// Whether a batch that was committed in the term of `leader` may not be stored on a majority.
-    /// A follower that runs an older release and has a full disk acknowledges the entries of
-    /// earlier terms without storing their batches.
-    fn may_be_under_replicated(&self, leader: LeaderId) -> bool {
-        let is_current =
-            self.shared.is_serving_as_leader() && *lock(&self.ready_to_serve_term) == Some(leader);
-        !is_current
-            && self.store.peers.ids().into_iter().any(|id| self.store.peers.is_disk_nearly_full(id))
-    }
-
     /// Proposes `command` in the term of `leader`, and waits until it is applied or discarded here.
     pub(crate) async fn propose_in_term(
         &self,
@@ -218,12 +208,9 @@ impl RunningNode {
         leader: LeaderId,
     ) -> Result<ApplyOutcome, WriteError> {
         let (responder, response) = ProgressResponder::complete_only();
-        let (writes, is_send) = (self.write_queue.clone(), matches!(command, Command::Send(_)));
+        let writes = self.write_queue.clone();
         writes.send((command, leader, responder)).await.map_err(|_| WriteError::NotAccepted)?;
         match response.await {
-            Ok(Ok(_)) if is_send && self.may_be_under_replicated(leader) => {
-                Err(WriteError::Unknown)
-            }
             Ok(Ok(response)) => Ok(response.data),
             Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(WriteError::NotAccepted),
             _ => Err(WriteError::Unknown),

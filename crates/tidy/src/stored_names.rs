@@ -20,9 +20,8 @@ const CHECKED_FOLDERS: &[&str] = &[
 
 /// Files in which the same words mean something else.
 const EXEMPT_FILES: &[&str] = &[
-    "benches/src/machine/cpu.rs",               // paths in sysfs
-    "benches/src/place/abandoned_dirs.rs",      // the benchmark's own directories
-    "crates/broker/src/config/legacy_flags.rs", // flags that are named after their markers
+    "benches/src/machine/cpu.rs",          // paths in sysfs
+    "benches/src/work_dir/abandoned_dirs.rs", // the benchmark's own directories
 ];
 
 /// The methods whose argument is a name.

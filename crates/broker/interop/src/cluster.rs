@@ -9,7 +9,7 @@ use crate::{CertificateFiles, Endpoint, Node, Transport, wait_for};
 /// The longest that healthy nodes may take to elect a leader and catch up.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A line of `--cluster status`.
+/// A line of `cluster status`.
 #[derive(Debug)]
 pub struct Member {
     /// The node's id.
@@ -90,18 +90,18 @@ impl Cluster {
         self.await_ready_leader().map(drop)
     }
 
-    /// Runs `--cluster WORDS` against node `via_node` and returns the command's output.
+    /// Runs `cluster WORDS` against node `via_node` and returns the command's output.
     ///
     /// # Errors
     /// The command failed.
     pub fn run_admin_command(&self, via_node: usize, words: &[&str]) -> Result<String, String> {
         let mut command = Command::new(&self.broker_executable);
         command.args(["--cluster-listen", &self.nodes[via_node].peer_port.address()]);
-        command.args(&self.credential_args).arg("--cluster").args(words);
+        command.args(&self.credential_args).arg("cluster").args(words);
         let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
         if !output.status.success() {
             let errors = String::from_utf8_lossy(&output.stderr);
-            return Err(format!("--cluster {} failed: {}", words.join(" "), errors.trim()));
+            return Err(format!("cluster {} failed: {}", words.join(" "), errors.trim()));
         }
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
@@ -119,7 +119,7 @@ impl Cluster {
             _ => None,
         };
         let members: Option<_> = text.lines().skip(2).map(member).collect();
-        members.ok_or_else(|| format!("--cluster status printed {text:?}"))
+        members.ok_or_else(|| format!("cluster status printed {text:?}"))
     }
 
     /// Waits until all running nodes are ready voters, and returns the leader.

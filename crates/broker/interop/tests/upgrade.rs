@@ -184,8 +184,6 @@ struct MixedVersionCluster {
     cluster: Cluster,
     program_symlink: PathBuf,
     release_by_node: [&'static str; 3],
-    /// Whether the old release supports only feature level 1 of the cluster protocol.
-    starts_at_feature_level_one: bool,
     audit_requests: mpsc::Sender<mpsc::Sender<u64>>,
 }
 
@@ -235,14 +233,6 @@ impl MixedVersionCluster {
         select_release(&self.program_symlink, NEW_BROKER_VAR);
         self.cluster.run_admin_command(via_node, &["upgrade"])
     }
-
-    fn assert_feature_upgrade_is_refused(&self) {
-        for node in (0..3).filter(|_| self.starts_at_feature_level_one) {
-            println!("{}", self.raise_feature_level(node).expect_err("an old node is a member"));
-            let status = self.cluster.run_admin_command(node, &["status"]).unwrap();
-            assert!(status.contains("Level 1"), "{status}");
-        }
-    }
 }
 
 /// The segments of a topic's partition, concatenated.
@@ -264,27 +254,22 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     cluster.start_and_form(&BROKER_ARGS).unwrap();
     let (endpoint, (audits, requests)) = (cluster.endpoint(0), mpsc::channel());
     let load = std::thread::spawn(|| LoadGenerator::run(endpoint, requests));
-    let is_level_one = !cluster.run_admin_command(0, &["status"]).unwrap().contains("Level 2");
     let mut mixed = MixedVersionCluster {
         cluster,
         program_symlink: link,
         release_by_node: [OLD_BROKER_VAR; 3],
-        starts_at_feature_level_one: is_level_one,
         audit_requests: audits,
     };
     mixed.audit_data_and_find_leader();
 
     mixed.restart_and_catch_up_by_snapshot(1, NEW_BROKER_VAR);
-    mixed.assert_feature_upgrade_is_refused();
     mixed.restart(2, NEW_BROKER_VAR, Duration::ZERO);
     mixed.restart_and_catch_up_by_snapshot(0, OLD_BROKER_VAR);
-    mixed.assert_feature_upgrade_is_refused();
     mixed.restart(0, NEW_BROKER_VAR, Duration::ZERO);
 
     // A node that has led an upgraded cluster can still return to the old release.
     let leader = mixed.audit_data_and_find_leader();
     mixed.restart(leader, OLD_BROKER_VAR, Duration::ZERO);
-    mixed.assert_feature_upgrade_is_refused();
     mixed.restart(leader, NEW_BROKER_VAR, Duration::ZERO);
 
     let status = mixed.raise_feature_level(leader).unwrap();

@@ -9,14 +9,9 @@ use corelog::repair::Scrubber;
 use corelog::stats::{IoClass, LogSize, OpenProgress};
 use corelog_cli::progress::{self, Amount, Status, Watch};
 use corelog_cli::units::HumanBytes;
-use futures_lite::future::block_on;
 use serde::{Deserialize, Serialize};
 
 use super::socket;
-
-/// The note of a scrub on a broker that does not report its limit.
-const UNKNOWN_LIMIT_NOTE: &str = "The broker reports no progress. It reads at most 16.8 MB/s, \
-    unless it was started with --scrub-bytes-per-second.";
 
 /// The work whose progress a command requests.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,7 +74,7 @@ fn local_bytes(figures: &LogSize) -> u64 {
 }
 
 fn sum_over_partitions(client: &Client, bytes: impl Fn(&LogSize) -> u64) -> u64 {
-    block_on(client.known_figures()).iter().flatten().map(|(_, figures)| bytes(figures)).sum()
+    client.known_figures().wait().iter().flatten().map(|(_, figures)| bytes(figures)).sum()
 }
 
 fn limit_note(bytes_per_second: u64) -> String {
@@ -93,14 +88,11 @@ fn limit_note(bytes_per_second: u64) -> String {
 
 /// Shows the progress of `work` in the broker that runs on `data`, until the result is dropped.
 pub(crate) fn watch_broker(data: &Path, work: Work) -> Option<Watch> {
-    let (data, mut is_refused, mut bytes_before) = (data.to_owned(), false, None);
+    let data = data.to_owned();
+    let mut bytes_before = None;
     progress::watch(move || {
-        // An earlier release refuses the request and logs that, so it is not repeated.
-        let measured = if is_refused { None } else { socket::request_progress(&data, work) };
-        let Some(mut measured) = measured else {
-            is_refused = true;
-            let note = if work == Work::Scrub { UNKNOWN_LIMIT_NOTE } else { "" };
-            return Status { amount: Amount::Unknown, note: note.to_owned() };
+        let Some(mut measured) = socket::request_progress(&data, work) else {
+            return Measurement::default().status();
         };
         if work == Work::FullLossSearch {
             let before = *bytes_before.get_or_insert(measured.bytes);

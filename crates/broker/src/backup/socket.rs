@@ -10,8 +10,7 @@
 //! NEEDS_TAKE_OVER`, and a line feed. Releases up to 0.1.6, whose backups promise less, refuse it.
 //! The request `scrub`, NUL gets `ok BYTES DAMAGED REPAIRED UNCHECKED`.
 //! The request `losses`, NUL, JSON gets a line of JSON, and so does `progress`, NUL, JSON, which a
-//! command on a terminal repeats while it waits; earlier releases refuse it. Each side closes its
-//! direction after writing.
+//! command on a terminal repeats while it waits. Each side closes its direction after writing.
 
 use std::ffi::OsStr;
 use std::fs;

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use clap::{Arg, Command, ValueHint};
 
+use super::Settings;
 use super::options::{HELP_HEADINGS, OPTIONS, defaults};
 use super::subcommands::Subcommand;
-use super::{Settings, legacy_flags};
 
 pub(super) const PROGRAM: &str = "corelog-broker";
 
@@ -52,7 +52,7 @@ const SHORT_HELP_OPTIONS: [(&str, &str); 11] = [
 /// appear before or after a subcommand, and so that an option without effect gets a better error
 /// than "unexpected argument".
 pub(super) fn parser() -> Command {
-    legacy_flags::add_hidden_flags_to(command_tree(true))
+    command_tree(true)
 }
 
 /// The tree for completions and manual pages, in which a command has only what its help lists.

@@ -10,7 +10,6 @@ use corelog::tier::OnDivergence;
 use corelog_cli::{completions, manual};
 use corelog_cluster::Action;
 
-use super::legacy_flags::{self, TranslatedFlags};
 use super::options::OPTIONS;
 use super::subcommands::Subcommand;
 use super::{ConfigError, Settings, address, clap_command};
@@ -21,11 +20,6 @@ pub(super) struct CommandLine {
     command: &'static Subcommand,
     /// The parsed arguments of the program, followed by those of each nested subcommand.
     matches_by_depth: Vec<ArgMatches>,
-    /// A command line without a subcommand may have been written for an earlier release and must
-    /// keep working, so some of its mistakes cause only warnings.
-    has_no_subcommand: bool,
-    prints_config: bool,
-    pub(super) warnings: Vec<String>,
 }
 
 impl CommandLine {
@@ -34,17 +28,9 @@ impl CommandLine {
     pub(super) fn parse(
         args: impl IntoIterator<Item = OsString>,
     ) -> Result<CommandLine, ConfigError> {
-        let mut parser = clap_command::parser();
-        let mut program = parser.try_get_matches_from_mut(add_explicit_switch_values(args))?;
-        let TranslatedFlags { subcommand_args: words, prints_config, warnings } =
-            legacy_flags::translate_to_subcommand(&program)
-                .map_err(|why| parser.error(ErrorKind::ArgumentConflict, why))?;
+        let args = add_explicit_switch_values(args);
+        let mut program = clap_command::parser().try_get_matches_from(args)?;
         let mut subcommand = program.remove_subcommand();
-        let is_legacy_form = subcommand.is_none();
-        if !words.is_empty() {
-            let args = [clap_command::PROGRAM.into()].into_iter().chain(words);
-            subcommand = parser.try_get_matches_from_mut(args)?.remove_subcommand();
-        }
         let (mut path, mut levels) = (Vec::new(), vec![program]);
         while let Some((name, mut matches)) = subcommand {
             subcommand = matches.remove_subcommand();
@@ -52,39 +38,15 @@ impl CommandLine {
             levels.push(matches);
         }
         let command = Subcommand::find(&path.join(" "));
-        let prints_config = prints_config || command.full_name == "print-config";
-        let mut flags = CommandLine {
-            command,
-            matches_by_depth: levels,
-            has_no_subcommand: is_legacy_form,
-            prints_config,
-            warnings,
-        };
-        flags.reject_or_warn_about_mistake(flags.describe_unused_flags())?;
+        let flags = CommandLine { command, matches_by_depth: levels };
+        if let Some(why) = flags.describe_unused_flags() {
+            let why =
+                format!("{why}; see `{} {} --help`\n", clap_command::PROGRAM, command.full_name);
+            return Err(clap::Error::raw(ErrorKind::ArgumentConflict, why).into());
+        }
         flags
             .render_completions_or_man_page()?
             .map_or(Ok(flags), |text| Err(ConfigError::Document(text)))
-    }
-
-    /// Returns `mistake`, if there is one, as an error. For backward compatibility, a command line
-    /// without a subcommand gets only a warning.
-    pub(super) fn reject_or_warn_about_mistake(
-        &mut self,
-        mistake: Option<String>,
-    ) -> Result<(), clap::Error> {
-        match mistake {
-            Some(why) if !self.has_no_subcommand => {
-                let why = format!(
-                    "{why}; see `{} {} --help`\n",
-                    clap_command::PROGRAM,
-                    self.command.full_name
-                );
-                return Err(clap::Error::raw(ErrorKind::ArgumentConflict, why));
-            }
-            Some(why) if !self.prints_config => self.warnings.push(why),
-            _ => {}
-        }
-        Ok(())
     }
 
     /// Describes the flags that the subcommand would ignore. Options from the environment and the
@@ -152,9 +114,9 @@ impl CommandLine {
     /// Stores the selected command in `settings`. Cluster commands are handled by
     /// [`CommandLine::cluster_action`] instead.
     pub(super) fn store_command_in(&self, settings: &mut Settings) {
-        settings.print = self.prints_config;
-        settings.runs_server = self.command.full_name.is_empty() && !self.prints_config;
         match self.command.full_name {
+            "" => settings.runs_server = true,
+            "print-config" => settings.print = true,
             "backup" => {
                 settings.backup = self.command_matches().get_one("destination").cloned();
                 settings.backup_options.link = self.has_switch("link");

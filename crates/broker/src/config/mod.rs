@@ -7,7 +7,6 @@
 //! | `address`, `path` | host names, and paths that start with `~` |
 //! | `file` | the TOML file |
 //! | `subcommands` | the table of all commands |
-//! | `legacy_flags` | translates the flags that selected a command in earlier releases |
 //! | `clap_command` | clap's command tree and the help |
 //! | `flags` | a parsed command line |
 //! | `password` | the root password and its file |
@@ -28,7 +27,6 @@ mod clap_command;
 mod file;
 mod flags;
 mod ignored_options;
-mod legacy_flags;
 mod options;
 mod password;
 mod path;

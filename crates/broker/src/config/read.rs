@@ -76,8 +76,7 @@ pub fn read(
     if let Some(why) = bucket_overlap::output_inside_bucket_error(&settings) {
         return Err(ConfigError::Invalid(why));
     }
-    let ineffective = ignored_options::warnings(flags.command(), &settings);
-    settings.warnings = [flags.warnings, ineffective].concat();
+    settings.warnings = ignored_options::warnings(flags.command(), &settings);
     Ok(settings)
 }
 

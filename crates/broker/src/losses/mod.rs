@@ -186,13 +186,8 @@ fn operator_advice(rows: &[LossRow]) -> String {
 fn send_accept_requests(
     rows: &[LossRow],
     timeout: Option<Duration>,
-    mut send_request: impl FnMut(Request) -> Reply,
+    send_request: impl FnOnce(Request) -> Reply,
 ) -> Result<Vec<Reply>, LossError> {
-    // Rows without `evidence` come from a broker of an earlier release, which accepts only one loss
-    // per request.
-    if rows.iter().any(|row| row.evidence.is_none()) {
-        return Ok(rows.iter().map(|row| send_request(Request::Accept(row.id.clone()))).collect());
-    }
     let losses = rows.iter().map(|row| (row.id.clone(), row.evidence.clone())).collect();
     match send_request(Request::AcceptEach { losses, timeout }) {
         Reply::Each(replies) => Ok(replies),

@@ -17,12 +17,10 @@ pub(crate) enum Request {
         reads_all: bool,
         timeout: Option<Duration>,
     },
-    /// Accepts one loss by its id. Earlier releases use this instead of `AcceptEach`.
-    Accept(String),
     /// Accepts several losses, each given by its id and by the fingerprint of the damage from
     /// [`LossRow::evidence`].
     AcceptEach {
-        losses: Vec<(String, Option<String>)>,
+        losses: Vec<(String, String)>,
         timeout: Option<Duration>,
     },
 }
@@ -47,16 +45,13 @@ pub(crate) struct LossRow {
     pub(super) id: String,
     pub(super) text: String,
     pub(super) is_uncertain: bool,
-    #[serde(default)]
     pub(super) kind: LossStatus,
-    /// The fingerprint of the damage, which is sent back to accept the loss. `None` if the broker
-    /// is of an earlier release.
-    pub(super) evidence: Option<String>,
+    /// The fingerprint of the damage, which is sent back to accept the loss.
+    pub(super) evidence: String,
 }
 
-#[derive(Serialize, Deserialize, Default, Clone, Copy, PartialEq)]
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq)]
 pub(super) enum LossStatus {
-    #[default]
     Lost,
     /// The data cannot be checked now, and may be intact.
     Unverified,
@@ -78,10 +73,6 @@ pub(crate) fn execute(
                     losses.iter().map(|it| loss_row(client, it, is_member(data))).collect(),
                 )
             }
-            Request::Accept(id) => {
-                accept_and_replicate_losses(client, cluster, data, &[(id.clone(), None)], None)?
-                    .remove(0)
-            }
             Request::AcceptEach { losses, timeout } => {
                 Reply::Each(accept_and_replicate_losses(client, cluster, data, losses, *timeout)?)
             }
@@ -94,12 +85,12 @@ fn accept_and_replicate_losses(
     client: &Client,
     cluster: Option<&Cluster>,
     data: &Path,
-    losses: &[(String, Option<String>)],
+    losses: &[(String, String)],
     timeout: Option<Duration>,
 ) -> Result<Vec<Reply>, Box<dyn Error>> {
     let (is_member, mut decisions) = (is_member(data), Vec::new());
     for (id, evidence) in losses {
-        decisions.push(Decision { id: id.parse()?, evidence: evidence.clone() });
+        decisions.push(Decision { id: id.parse()?, evidence: Some(evidence.clone()) });
     }
     let notify_cluster = |id: PartitionId| {
         let incarnation = client.catalog().incarnation(id);
@@ -154,7 +145,7 @@ fn loss_row(client: &Client, loss: &Loss, is_member: bool) -> LossRow {
             format!("{id}  {cause}\n  restore access to: {}", tried.join(", ")),
         ),
     };
-    let evidence = Some(loss.evidence.clone());
+    let evidence = loss.evidence.clone();
     LossRow { id: id.to_string(), text, is_uncertain: loss.is_uncertain, kind, evidence }
 }
 

@@ -28,7 +28,7 @@ fn a_send_is_durable_unless_the_broker_and_the_topic_both_allow_less() {
 #[test]
 fn an_unknown_level_or_a_weaker_one_in_a_cluster_is_refused() {
     let dir = temp_dir();
-    let print = |flags| broker_launcher(&dir).flags("--print-config").flags(flags).run_to_exit();
+    let print = |flags| broker_launcher(&dir).flags("print-config").flags(flags).run_to_exit();
     print("").assert_code_and_output(0, "\nacknowledge = \"durable\"");
     print("--acknowledge fast").assert_code_and_output(2, "one of appended, written, durable");
     print("--acknowledge written --cluster-listen 127.0.0.1:0")
@@ -57,7 +57,7 @@ fn a_single_message_is_eventually_synced_unless_sync_interval_is_off() {
 #[test]
 fn print_config_accepts_a_sync_interval_of_off_and_refuses_zero() {
     let dir = temp_dir();
-    let print = |flags| broker_launcher(&dir).flags("--print-config").flags(flags).run_to_exit();
+    let print = |flags| broker_launcher(&dir).flags("print-config").flags(flags).run_to_exit();
     print("").assert_code_and_output(0, "\nsync_interval = \"5s\"");
     print("--sync-interval off").assert_code_and_output(0, "\nsync_interval = \"off\"");
     print("--sync-interval 0s").assert_code_and_output(1, "at least 10ms, or off");

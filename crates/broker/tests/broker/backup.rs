@@ -1,4 +1,4 @@
-//! Tests `--backup` with a broker that is running, stopping, killed or stopped.
+//! Tests `backup` with a broker that is running, stopping, killed or stopped.
 
 mod tiered;
 
@@ -75,7 +75,7 @@ fn verify_and_count_messages(client: &mut Client) -> u64 {
 
 /// Returns the backup command. It runs in `dir`, which is not the broker's working directory.
 fn backup_command(dir: &TempDir, data: &str, to: &str) -> Launcher {
-    launcher_without_args().working_dir(dir).args(["--data", data, "--backup", to])
+    launcher_without_args().working_dir(dir).args(["--data", data, "backup", to])
 }
 
 #[test]

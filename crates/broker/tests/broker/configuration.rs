@@ -37,7 +37,7 @@ impl WorkDir {
     }
 
     fn print_config(&self, file: &str) -> (i32, String) {
-        self.run_with_config_file(file.as_bytes(), &["--print-config"], &[("CORELOG_DATA", "d")])
+        self.run_with_config_file(file.as_bytes(), &["print-config"], &[("CORELOG_DATA", "d")])
     }
 }
 
@@ -72,7 +72,7 @@ fn alternative_option_spellings_equal_the_canonical_one() {
     }
     let env = [("CORELOG_DATA", "d\r"), ("CORELOG_SHARDS", "2\r")];
     assert_eq!(
-        work_dir.run_with_config_file(b"", &["--print-config"], &env),
+        work_dir.run_with_config_file(b"", &["print-config"], &env),
         work_dir.print_config("shards = 2")
     );
 }
@@ -112,7 +112,7 @@ fn errors_for_ambiguous_or_mistyped_options_name_the_cause() {
         (b"", &["--lisen", "x"], "'--listen'"),
         (b"", &["--log_level=info"], "'--log-level'"),
         (b"", &["--config", "\x1b[2J"], "\\u{1b}[2J: No such file"),
-        (b"", &["--backup", "x", "--rebuild-catalog"], "cannot be used with"),
+        (b"", &["backup", "x", "rebuild-catalog"], "unexpected argument"),
     ] {
         let (code, text) = work_dir.run_with_config_file(file, args, &[]);
         assert!(code == 2 && text.contains(why), "{why}: {text}");
@@ -126,7 +126,7 @@ fn journal_options_can_be_set_by_file_flag_and_variable() {
         work_dir.print_config("journal = true\njournal_bytes = '4GiB'\nopen_lazily = false");
     let lines = "\njournal = true\njournal_bytes = \"4GiB\"\nopen_lazily = false\n";
     assert!(expected.0 == 0 && expected.1.contains(lines), "{}", expected.1);
-    let flags = "--data d --journal --journal-bytes 4GiB --open-lazily=false --print-config";
+    let flags = "--data d --journal --journal-bytes 4GiB --open-lazily=false print-config";
     let flags: Vec<_> = flags.split(' ').collect();
     assert_eq!(
         work_dir.run_with_config_file(b"journal = false\nopen_lazily = true", &flags, &[]),
@@ -138,7 +138,7 @@ fn journal_options_can_be_set_by_file_flag_and_variable() {
         ("CORELOG_JOURNAL_BYTES", "4096MiB"),
         ("CORELOG_OPEN_LAZILY", "no"),
     ];
-    assert_eq!(work_dir.run_with_config_file(b"", &["--print-config"], &env), expected);
+    assert_eq!(work_dir.run_with_config_file(b"", &["print-config"], &env), expected);
     // If `open_lazily` were printed with a value, a saved configuration would no longer derive it
     // from `journal`.
     assert!(work_dir.print_config("journal = true").1.contains("# open_lazily is not set"));
@@ -149,11 +149,11 @@ fn a_tilde_expands_to_the_home_directory_in_config_files_flags_and_variables() {
     let work_dir = WorkDir::new();
     let expected = format!("data = \"{}/me/x\"", work_dir.0.path().display());
     for (file, args, env) in [
-        ("data = '~/x'", &["--print-config"][..], &[][..]),
-        ("data = '${HOME}/x'", &["--print-config", "--config=~/b.toml"], &[]),
-        ("data = '$HOME/x'", &["--print-config"], &[("CORELOG_CONFIG", "~/b.toml")]),
-        ("", &["--print-config"], &[("CORELOG_DATA", "~/x")]),
-        ("", &["--print-config", "--data=~/x"], &[]),
+        ("data = '~/x'", &["print-config"][..], &[][..]),
+        ("data = '${HOME}/x'", &["print-config", "--config=~/b.toml"], &[]),
+        ("data = '$HOME/x'", &["print-config"], &[("CORELOG_CONFIG", "~/b.toml")]),
+        ("", &["print-config"], &[("CORELOG_DATA", "~/x")]),
+        ("", &["print-config", "--data=~/x"], &[]),
     ] {
         let (_, text) = work_dir.run_with_config_file(file.as_bytes(), args, env);
         assert!(text.contains(&expected), "{file} {args:?} {env:?}: {text}");
@@ -163,11 +163,11 @@ fn a_tilde_expands_to_the_home_directory_in_config_files_flags_and_variables() {
     let process = launcher.flags("--listen localhost:0").start();
     log_in(&process);
     process.terminate();
-    assert_eq!(work_dir.run_with_config_file(b"data = '~/x'", &["--backup=~/y"], &[]).0, 0);
+    assert_eq!(work_dir.run_with_config_file(b"data = '~/x'", &["backup", "~/y"], &[]).0, 0);
     assert!(work_dir.0.path().join("me/y/catalog.redb").exists());
     assert!(!work_dir.0.path().join("~").exists());
 
-    let print = |env| work_dir.run_with_config_file(b"data = '~/x'", &["--print-config"], env).1;
+    let print = |env| work_dir.run_with_config_file(b"data = '~/x'", &["print-config"], env).1;
     assert!(print(&[("HOME", "")]).contains("HOME is not set"));
     fs::create_dir_all(work_dir.0.path().join("~/x")).unwrap();
     assert!(print(&[]).contains("write \"./~/x\" or"), "{}", print(&[]));
@@ -194,7 +194,7 @@ fn print_config_refuses_the_same_options_as_startup() {
         args.extend(flags.split(' '));
         let (code, text) = work_dir.run_with_config_file(b"", &args, &[]);
         assert!(code == 1 && parts.iter().all(|part| text.contains(part)), "{flags}: {text}");
-        args.push("--print-config");
+        args.push("print-config");
         assert_eq!(work_dir.run_with_config_file(b"", &args, &[]), (code, text));
     }
     let (code, text) = work_dir.print_config("listen = '0.0.0.0:9'\nmetrics = 'localhost:9'");

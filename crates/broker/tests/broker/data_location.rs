@@ -44,7 +44,7 @@ fn no_nested_data_directory_warning_for_a_backup_a_sibling_or_a_self_symlink() {
     let first = broker_launcher("first").working_dir(&dir).start();
     launcher_without_args()
         .working_dir(&dir)
-        .flags("--data first --backup second/backup")
+        .flags("--data first backup second/backup")
         .run_to_exit()
         .assert_success();
     first.terminate();

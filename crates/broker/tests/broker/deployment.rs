@@ -51,7 +51,7 @@ fn the_root_password_file_is_read_and_flags_override_variables_and_the_config_fi
         Client::connect(program.listen_address()).log_in(password).expect_ok();
         program.terminate();
     }
-    run_broker_command(&dir, "--root-password-file absent --backup copy").unwrap();
+    run_broker_command(&dir, "CORELOG_ROOT_PASSWORD_FILE=absent backup copy").unwrap();
 }
 
 #[test]
@@ -66,11 +66,11 @@ fn an_unusable_password_file_is_reported_without_its_contents() {
     ] {
         fs::write(dir.path().join("secret"), contents).unwrap();
         let text =
-            run_broker_command(&dir, &format!("--print-config CORELOG_ROOT_PASSWORD_FILE={words}"))
+            run_broker_command(&dir, &format!("print-config CORELOG_ROOT_PASSWORD_FILE={words}"))
                 .unwrap_err();
         assert!(text.contains(expected) && !text.contains("hunter2"), "{text}");
     }
-    let text = run_broker_command(&dir, "--print-config --root-password-file secret").unwrap();
+    let text = run_broker_command(&dir, "print-config --root-password-file secret").unwrap();
     assert!(text.contains("from root_password_file") && !text.contains("hunter2"), "{text}");
 }
 
@@ -86,14 +86,14 @@ fn an_unknown_variable_is_refused_with_a_suggestion() {
         ("corelog_shards", "did you mean CORELOG_SHARDS?"),
         ("CORELOG_\x1b[2J", "CORELOG_\\u{1b}[2J; see corelog-broker --help"),
     ] {
-        for command in ["--print-config", "--backup copy", ""] {
+        for command in ["print-config", "backup copy", ""] {
             let exit = launcher(&dir, &format!("{command} {name}=hunter2")).run_to_exit();
             let text = exit.combined_output();
             assert_eq!(exit.status.code(), Some(2), "{text}");
             assert!(text.contains(expected) && !text.contains("hunter2"), "{text}");
         }
     }
-    let text = run_broker_command(&dir, "--print-config CORELOG_A=1 CORELOG_B=1").unwrap_err();
+    let text = run_broker_command(&dir, "print-config CORELOG_A=1 CORELOG_B=1").unwrap_err();
     assert!(text.contains("CORELOG_A;") && text.contains("CORELOG_B;"), "{text}");
     run_broker_command(&dir, "--help CORELOG_TEIR=x").unwrap();
     assert!(!dir.path().join("data").exists());
@@ -114,7 +114,7 @@ fn the_variables_of_kubernetes_services_and_of_the_tests_are_ignored() {
 #[test]
 fn listening_beyond_loopback_without_tls_must_be_allowed() {
     let dir = temp_dir();
-    for words in ["--print-config --listen [::]:0", "--listen 0.0.0.0:0"] {
+    for words in ["print-config --listen [::]:0", "--listen 0.0.0.0:0"] {
         let text = run_broker_command(&dir, words).unwrap_err();
         assert!(text.contains("tls_cert") && text.contains("allow_plaintext"), "{text}");
     }
@@ -124,12 +124,12 @@ fn listening_beyond_loopback_without_tls_must_be_allowed() {
     assert!(error.to_string().contains("allow_plaintext"), "{error}");
     assert!(!dir.path().join("data").exists());
 
-    run_broker_command(&dir, "--print-config --listen [::ffff:127.0.0.2]:0").unwrap();
+    run_broker_command(&dir, "print-config --listen [::ffff:127.0.0.2]:0").unwrap();
     start_broker(&dir, "--listen 0.0.0.0:0 CORELOG_ALLOW_PLAINTEXT=true --tier ./bucket")
         .terminate();
     // Commands that serve no clients do not need the option.
     fs::write(dir.path().join("toml"), "listen = '0.0.0.0:0'\ntier = './bucket'").unwrap();
-    for command in ["--backup copy", "--hand-over", "--restore --data restored"] {
+    for command in ["backup copy", "tier hand-over", "tier restore --data restored"] {
         run_broker_command(&dir, &format!("--config toml {command}")).unwrap();
     }
 }
@@ -158,16 +158,16 @@ fn new_directories_are_private_and_existing_ones_keep_their_mode() {
     drop(client);
     assert_eq!(mode("data") & 0o007, 0);
     set("data", 0o700);
-    run_broker_command(&dir, "--backup strict").unwrap();
+    run_broker_command(&dir, "backup strict").unwrap();
     set("data", 0o755);
-    run_broker_command(&dir, "--backup backups/online").unwrap();
-    run_broker_command(&dir, "--backup data/streams/a/b").unwrap_err();
+    run_broker_command(&dir, "backup backups/online").unwrap();
+    run_broker_command(&dir, "backup data/streams/a/b").unwrap_err();
     assert!(!dir.path().join("data/streams/a").exists());
     program.terminate();
     fs::create_dir(dir.path().join("existing")).unwrap();
     set("existing", 0o755);
     for words in
-        ["--backup offline", "--backup existing", "--hand-over", "--restore --data restored"]
+        ["backup offline", "backup existing", "tier hand-over", "tier restore --data restored"]
     {
         run_broker_command(&dir, &format!("--tier ./bucket {words}")).unwrap();
     }
@@ -205,7 +205,7 @@ fn a_single_node_advertises_the_configured_address_or_the_one_the_client_dialled
         program.terminate();
     }
     assert!(
-        run_broker_command(&dir, "--advertise 0.0.0.0:9 --print-config")
+        run_broker_command(&dir, "--advertise 0.0.0.0:9 print-config")
             .unwrap_err()
             .contains("to dial")
     );
@@ -247,7 +247,7 @@ fn the_fallback_from_io_uring_is_logged_once_unless_a_runtime_is_chosen() {
             let log = program.terminate();
             assert_eq!(log.matches("allow io_uring_setup").count(), warnings, "{log}");
         }
-        run_broker_command(&dir, "--backup copy").unwrap();
+        run_broker_command(&dir, "backup copy").unwrap();
         let text =
             run_broker_command(&dir, "CORELOG_ROOT_PASSWORD=iggy --runtime ring").unwrap_err();
         assert!(text.contains("--runtime epoll"), "{text}");

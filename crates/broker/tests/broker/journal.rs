@@ -240,7 +240,7 @@ fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
             .status(),
         0
     );
-    let accept = launcher_without_args().flags("--losses --accept journal --yes --data").arg(&data);
+    let accept = launcher_without_args().flags("losses --accept journal --yes --data").arg(&data);
     let output = accept.run_to_exit().assert_success().stdout;
     assert_eq!(
         output.matches("any from 3 on").count(),
@@ -262,11 +262,9 @@ fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
 fn accepting_the_loss_of_a_missing_journal_does_not_cover_a_damaged_one_found_later() {
     let (_dir, data) = temp_data_dir();
     drop(RunningBroker::start_with_drained_journal(&data, 3));
-    let (file, losses) = (
-        data.join("journal/0.journal"),
-        launcher_without_args().flags("--losses --data").arg(&data),
-    );
-    let accept = launcher_without_args().flags("--losses --accept all --yes --data").arg(&data);
+    let (file, losses) =
+        (data.join("journal/0.journal"), launcher_without_args().flags("losses --data").arg(&data));
+    let accept = launcher_without_args().flags("losses --accept all --yes --data").arg(&data);
     fs::remove_file(&file).unwrap();
     let running = RunningBroker::start(&data, JOURNAL_FLAGS);
     accept.run_to_exit().assert_success();
@@ -296,10 +294,10 @@ fn purging_makes_a_topic_writable_after_a_journal_loss() {
 fn backups_hold_journaled_messages_and_unused_partitions() {
     let (dir, data) = temp_data_dir();
     let mut running = RunningBroker::start_with_journaled_messages(&data, 3);
-    run_broker_command(&data, &["--backup", "online"]);
+    run_broker_command(&data, &["backup", "online"]);
     running.send_through_journal(3..6);
     drop(running);
-    let output = run_broker_command(&data, &["--backup", "offline", "--journal"]);
+    let output = run_broker_command(&data, &["backup", "offline", "--journal"]);
     assert!(!output.contains("journal_started"), "{output}");
     for (name, rounds) in [("online", 3), ("offline", 6), ("data", 6)] {
         let copy = dir.path().join(name);
@@ -327,11 +325,11 @@ fn backups_hold_journaled_messages_and_unused_partitions() {
 fn a_rebuilt_catalog_keeps_journaled_messages_and_warns_of_unused_partitions() {
     let (_dir, data) = temp_data_dir();
     drop(RunningBroker::start_with_journaled_messages(&data, 3));
-    let output = run_broker_command(&data, &["--rebuild-catalog"]);
+    let output = run_broker_command(&data, &["rebuild-catalog"]);
     assert!(output.contains("lists every partition directory"), "{output}");
     assert!(!output.contains("missing") && !output.contains("never used"), "{output}");
     fs::remove_file(data.join("catalog.redb")).unwrap();
-    let output = run_broker_command(&data, &["--rebuild-catalog"]);
+    let output = run_broker_command(&data, &["rebuild-catalog"]);
     assert!(output.contains(&format!("partitions: {PARTITIONS_WITH_MESSAGES},")), "{output}");
     assert!(output.contains("never used"), "{output}");
     let mut running = RunningBroker::start(&data, JOURNAL_FLAGS);

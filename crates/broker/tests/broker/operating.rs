@@ -383,7 +383,7 @@ fn a_catalog_rebuild_reports_renamed_streams_and_missing_directories() {
     let catalog = data.path().join("catalog.redb");
     let rebuild = || {
         launcher_without_args()
-            .flags("--rebuild-catalog --data")
+            .flags("rebuild-catalog --data")
             .arg(data.path())
             .run_to_exit()
             .stdout

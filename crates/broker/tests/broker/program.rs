@@ -93,7 +93,7 @@ fn print_config_shows_effective_values_and_the_line_of_an_unknown_key() {
         std::fs::write(&file, text).unwrap();
         let launcher =
             broker_launcher(directory.path().join("data")).env(PASSWORD_VARIABLE, "top-secret");
-        launcher.arg("--config").arg(&file).arg("--print-config").run_to_exit()
+        launcher.arg("--config").arg(&file).arg("print-config").run_to_exit()
     };
     let text = run("idle_timeout = \"7s\"\n").assert_success().stdout;
     assert!(text.contains("idle_timeout = \"7s\" # config file, line 1"), "{text}");

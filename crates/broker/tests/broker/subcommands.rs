@@ -1,5 +1,4 @@
-//! Tests the subcommands, their help, options that have no effect, and the flags of earlier
-//! releases that the subcommands replace.
+//! Tests the subcommands, their help, and options that have no effect.
 
 use std::ffi::OsString;
 
@@ -19,74 +18,27 @@ fn help_output(args: &str) -> String {
 }
 
 #[test]
-fn every_legacy_flag_means_the_same_as_its_subcommand() {
-    let mut seen = vec![format!("{:?}", parse_args("").unwrap())];
-    for (released, subcommand) in [
-        ("--backup to", "backup to"),
-        ("--data backup --backup=-x", "backup --data backup -- -x"),
-        ("--self-contained --backup to --tier ./t", "--tier ./t backup to --self-contained"),
-        ("--scrub", "scrub"),
-        ("--losses", "losses"),
-        ("--full --timeout 5s --losses", "losses --timeout 5s --full"),
-        ("--losses --accept A,b c --accept d --yes", "losses --yes --accept a b,c,d"),
-        ("--rebuild-catalog", "rebuild-catalog persisted"),
-        ("--rebuild-catalog Replicated", "rebuild-catalog replicated"),
-        ("--cluster status", "cluster status"),
-        ("--cluster init", "cluster init"),
-        ("--cluster force-init", "cluster force-init"),
-        ("--cluster upgrade", "cluster upgrade"),
-        ("--cluster add n:1 --cluster-advertise m:1", "cluster --cluster-advertise m:1 add n:1"),
-        ("--cluster remove 7", "cluster remove 7"),
-        ("--cluster replace 7 n:1", "cluster replace 7 n:1"),
-        ("--restore", "tier restore"),
-        ("--restore --read-only", "tier restore --read-only"),
-        ("--take-over", "tier take-over"),
-        ("--keep-local --take-over", "tier take-over --keep-local"),
-        ("--hand-over --shards 3", "--shards 2 tier hand-over --shards 3"),
-        ("--tier-confirm", "tier confirm"),
-        ("--tier-claim", "tier claim"),
-        ("--tier-discard", "tier discard"),
-        ("--yes --tier-discard", "tier discard --yes"),
-        ("--print-config --listen 127.0.0.1:1", "print-config --listen 127.0.0.1:1"),
+fn a_command_refuses_an_option_that_it_does_not_use() {
+    for (subcommand, flags, why) in [
+        ("scrub", "--scrub-bytes-per-second 1GiB", "use --scrub-bytes-per-second"),
+        ("backup to", "--listen 127.0.0.1:1", "use --listen"),
+        ("losses", "--log-level debug --listen 127.0.0.1:1", "--listen, --log-level"),
+        ("cluster status", "--data d", "use --data"),
     ] {
-        let [old, new] =
-            [released, subcommand].map(|line| format!("{:?}", parse_args(line).expect(line)));
-        assert_eq!(old, new, "{released}");
-        assert!(!seen.contains(&new), "{subcommand} means the same as an earlier row");
-        seen.push(new);
-    }
-}
-
-#[test]
-fn an_inapplicable_option_fails_a_subcommand_but_only_warns_in_its_legacy_flag_form() {
-    for (released, subcommand, flags, why) in [
-        ("--scrub", "scrub", "--scrub-bytes-per-second 1GiB", "use --scrub-bytes-per-second"),
-        ("--backup to", "backup to", "--listen 127.0.0.1:1", "use --listen"),
-        ("--losses", "losses", "--log-level debug --listen 127.0.0.1:1", "--listen, --log-level"),
-        ("--cluster status", "cluster status", "--data d", "use --data"),
-    ] {
-        let settings = parse_args(&format!("{released} {flags}")).unwrap();
-        assert!(matches!(settings.warnings(), [only] if only.contains(why)), "{settings:?}");
         for line in [format!("{subcommand} {flags}"), format!("{flags} {subcommand}")] {
             assert!(parse_args(&line).unwrap_err().to_string().contains(why), "{line}");
         }
     }
     for (line, why) in [
-        ("--full losses", "--full cannot precede a command"),
-        ("--scrub backup to", "--scrub cannot precede a command"),
-        ("--full", "belongs to `corelog-broker losses`"),
-        ("--losses --yes", "--accept"),
+        ("--full losses", "unexpected argument"),
+        ("--backup to", "unexpected argument"),
+        ("losses --yes", "--accept"),
         ("scrub --full", "unexpected argument"),
         ("man tier nothing", "unknown command \"nothing\"; see corelog-broker tier --help"),
     ] {
         let error = parse_args(line).unwrap_err().to_string();
         assert!(error.contains(why), "{line}: {error}");
     }
-    let printed = launcher_without_args()
-        .flags("--data d --backup to --print-config")
-        .run_to_exit()
-        .assert_success();
-    assert!(printed.stdout.starts_with("# Effective") && printed.log.contains("is not run"));
 }
 
 #[test]
@@ -132,16 +84,10 @@ fn backup_and_restore_subcommands_refuse_a_destination_inside_the_bucket() {
     std::fs::create_dir(dir.path().join("bucket")).unwrap();
     std::os::unix::fs::symlink("bucket", dir.path().join("link")).unwrap();
     let root = dir.path().display();
-    for (released, subcommand) in [
-        ("--restore --data", "tier restore --data"),
-        ("--self-contained --backup", "backup --self-contained"),
-    ] {
-        let [old, new, beside] =
-            [(released, "link/x"), (subcommand, "link/x"), (subcommand, "bucket2")].map(
-                |(command, to)| parse_args(&format!("{command} {root}/{to} --tier {root}/bucket")),
-            );
-        assert!(old.unwrap_err().to_string().contains("inside the bucket"));
-        assert!(new.unwrap_err().to_string().contains("inside the bucket"));
+    for command in ["tier restore --data", "backup"] {
+        let [inside, beside] = ["link/x", "bucket2"]
+            .map(|to| parse_args(&format!("{command} {root}/{to} --tier {root}/bucket")));
+        assert!(inside.unwrap_err().to_string().contains("inside the bucket"));
         assert!(beside.unwrap().warnings().is_empty());
     }
 }
@@ -167,11 +113,10 @@ fn each_short_help_fits_two_screens_and_has_examples_that_can_be_pasted() {
 }
 
 #[test]
-fn completions_and_manual_pages_list_subcommands_but_not_legacy_flags() {
+fn completions_and_manual_pages_list_subcommands_and_options() {
     for args in ["--help", "completions bash", "completions zsh", "completions fish", "man"] {
         let text = help_output(args).replace("\\-", "-");
         assert!(text.contains("rebuild-catalog") && text.contains("engine-poll-bytes"), "{args}");
-        assert!(!text.contains("--rebuild-catalog") && !text.contains("--tier-confirm"), "{args}");
     }
     let page = help_output("man tier restore").replace("\\-", "-");
     assert!(page.contains("--read-only") && !page.contains("--listen"), "{page}");

@@ -1,4 +1,4 @@
-//! Tests `--tier` and `--restore` on the broker executable. The bucket is a directory, or S3 under
+//! Tests `--tier` and `tier restore` on the broker executable. The bucket is a directory, or S3 under
 //! `scripts/test-s3.sh`.
 
 mod accepted_losses;
@@ -103,7 +103,7 @@ impl TierFixture {
 
     fn restore_command(&self, data: &str) -> Launcher {
         let launcher = launcher_without_args().arg("--data").arg(self.path(data));
-        launcher.args(["--restore", "--tier", &self.bucket_url]).envs(&AWS_KEYS)
+        launcher.args(["tier", "restore", "--tier", &self.bucket_url]).envs(&AWS_KEYS)
     }
 }
 
@@ -277,10 +277,10 @@ fn a_bad_bucket_url_or_missing_credentials_fail_startup_without_printing_secrets
     for (args, id, code, expected) in [
         (&["--tier", "s3://id:hunter2@test"][..], "id", 2, "must not contain keys"),
         (&["--tier", endpoint], "", 1, "no credentials"),
-        (&["--restore"], "id", 1, "--tier"),
+        (&["tier", "restore"], "id", 1, "--tier"),
         (&["--tier", inside.to_str().unwrap()], "id", 1, "inside the data directory"),
         (
-            &["--tier", endpoint, "--tier-seal-after", "off", "--print-config"],
+            &["--tier", endpoint, "--tier-seal-after", "off", "print-config"],
             "id",
             0,
             "tier_seal_after = \"off\"",

@@ -56,9 +56,9 @@ fn the_previous_release_can_read_append_to_and_restore_data_written_by_this_buil
             let node = NodeUnderTest { data_dir: release.root.join(data), ..release.clone() };
             println!("{} on {data} {:?}", node.bin_dir.display(), node.broker_flags);
             if !node.data_dir.exists() {
-                node.run_broker_command("--restore").unwrap();
+                node.run_broker_command("tier restore").unwrap();
             }
-            verify_then_append_and_upload(&node, &mut specimen, step as u32, node.bin_dir != bin);
+            verify_then_append_and_upload(&node, &mut specimen, step as u32);
         }
     }
 }
@@ -94,7 +94,6 @@ fn verify_then_append_and_upload(
     node: &NodeUnderTest,
     specimen: &mut UndamagedNodeFixture,
     step: u32,
-    is_current_build: bool,
 ) {
     let ledger = &mut specimen.acknowledged;
     let broker = node.start(&[]).unwrap();
@@ -107,14 +106,8 @@ fn verify_then_append_and_upload(
     assert_eq!(ledger.send_and_record(&mut client, PARTITION_TO_DAMAGE), Ok(15 + u64::from(step)));
     client.create_topic(&format!("step-{step}"), 1);
     assert_eq!(ledger.send_and_record(&mut client, (3 + step, 0)), Ok(0));
-    if is_current_build {
-        node.run_broker_command("--scrub").unwrap();
-    }
+    node.run_broker_command("scrub").unwrap();
     let log = broker.process.log();
-    // A restore by this build writes `.fork` files, which the previous release does not know. Skip
-    // its warnings about ignoring them.
-    let lines = log.lines().filter(|line| is_current_build || !line.ends_with(".fork"));
-    let log = lines.collect::<Vec<_>>().join("\n");
     for alarm in [" ERROR ", "WARN corelog::tier", "WARN corelog::open", "corelog::damage"] {
         assert!(!log.contains(alarm), "{log}");
     }

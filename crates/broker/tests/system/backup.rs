@@ -25,9 +25,8 @@ fn a_backup_as_root_leaves_no_root_owned_files_and_other_users_are_refused() {
     run_command(Command::new("cp").arg(BROKER_EXECUTABLE).arg(dir));
     let back_up = |user: u32, data: &str, to: &str| {
         let launcher = Launcher::new(dir.join("corelog-broker")).working_dir(dir).run_as_uid(user);
-        let exit = launcher
-            .args(["--direct-io", "preferred", "--data", data, "--backup", to])
-            .run_to_exit();
+        let exit =
+            launcher.args(["--direct-io", "preferred", "--data", data, "backup", to]).run_to_exit();
         (exit.status.success(), exit.log)
     };
     let mut client = broker.log_in();

@@ -42,7 +42,7 @@ fn polls_and_backups_continue_on_a_read_only_file_system() {
             launcher_without_args()
                 .arg("--data")
                 .arg(&data)
-                .arg("--backup")
+                .arg("backup")
                 .arg(&copy)
                 .run_to_exit()
                 .assert_success();
@@ -94,7 +94,7 @@ fn a_backup_sends_nothing_to_an_abstract_control_socket_bound_by_another_user() 
     launcher_without_args()
         .arg("--data")
         .arg(&data)
-        .arg("--backup")
+        .arg("backup")
         .arg(&copy)
         .run_to_exit()
         .assert_success();

@@ -8,8 +8,7 @@
 //! | `peers` | the other nodes' reports, and reads of their batches |
 //!
 //! A connection carries one [`Request`] and its [`Reply`]. After `Appends`, `Queries` and a
-//! snapshot it continues with the messages of that exchange. A node that supports only feature
-//! level 1 closes the connection when it gets a variant that it does not know.
+//! snapshot it continues with the messages of that exchange.
 
 pub(crate) mod auth;
 mod dns_lookup;
@@ -103,8 +102,7 @@ pub(crate) struct FeatureLevelInfo {
     pub(crate) supported: u32,
     /// Each member's count of missing messages, by node id. It is sent here because
     /// [`Status`](crate::Status) does not serialise it.
-    #[serde(with = "crate::codec::optional_last_field")]
-    pub(crate) missing_messages: Option<BTreeMap<u64, u64>>,
+    pub(crate) missing_messages: BTreeMap<u64, u64>,
 }
 
 /// Sends a request to `address` as the node `sender_node_id`, or as an administrative client if
@@ -129,52 +127,12 @@ pub(crate) async fn query_feature_levels(
     credentials: &Credentials,
     address: &str,
 ) -> io::Result<FeatureLevelInfo> {
-    // One closed connection proves nothing, because a node that stops or pauses closes all of them. Such
-    // a node refuses or answers the next one, whereas a node of level 1 closes that too.
-    for _ in 0..2 {
-        let mut connection = credentials.dial(0, address).await?;
-        connection.writer.send(&Request::Levels, &[], IO_TIMEOUT).await?;
-        match connection.reader.receive(IO_TIMEOUT).await {
-            Ok(Reply::Levels(levels)) => return Ok(levels),
-            Ok(_) => return Err(unexpected_message()),
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
-            Err(error) => return Err(error),
-        }
+    match request(credentials, 0, address, &Request::Levels, IO_TIMEOUT).await?.0 {
+        Reply::Levels(levels) => Ok(levels),
+        _ => Err(unexpected_message()),
     }
-    Ok(FeatureLevelInfo { current: 1, supported: 1, missing_messages: None })
 }
 
 pub(crate) fn unexpected_message() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "unexpected message from the peer")
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::net::TcpListener;
-
-    use super::*;
-
-    /// Queries a node that closes `connections` without a reply, and then stops.
-    async fn query_closing_node(connections: usize) -> io::Result<FeatureLevelInfo> {
-        let secret = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&secret, [b'x'; 16]).unwrap();
-        let credentials = Credentials::load(secret.path(), None).unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let node = async {
-            let listener = listener;
-            for _ in 0..connections {
-                let (socket, _) = listener.accept().await.unwrap();
-                let mut connection = credentials.accept(socket).await.unwrap();
-                let _: Request = connection.reader.receive(IO_TIMEOUT).await.unwrap();
-            }
-        };
-        futures_util::future::join(query_feature_levels(&credentials, &address), node).await.0
-    }
-
-    #[tokio::test]
-    async fn a_node_that_stops_during_the_query_is_not_taken_for_an_old_release() {
-        assert!(query_closing_node(1).await.is_err());
-        assert_eq!(query_closing_node(2).await.unwrap().supported, 1);
-    }
 }

@@ -36,19 +36,15 @@ pub(crate) enum PeerQuery {
     Batch(u64, Batch),
     StoredRanges,
     /// Requests the range of offsets around this offset that an operator has accepted as
-    /// permanently lost. Older releases do not know this query, and close the connection.
+    /// permanently lost.
     AcceptedLoss(PartitionIncarnation, u64),
-    /// Makes the node record that an operator has accepted these offsets as permanently lost. Older
-    /// releases do not know this query, and close the connection.
+    /// Makes the node record that an operator has accepted these offsets as permanently lost.
     AdoptLoss(PartitionIncarnation, Range<u64>),
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum QueryResponse {
-    Report(
-        NodeReport,
-        #[serde(with = "crate::codec::optional_last_field")] Option<NodeReportDetails>,
-    ),
+    Report(NodeReport, NodeReportDetails),
     Batches(Bytes),
     Deleted,
     Damaged,
@@ -85,7 +81,7 @@ pub(crate) struct NodeReport {
     pub(crate) ahead_bytes: u64,
 }
 
-/// The fields of a report that were added after version 0.1.2.
+/// The part of a report that describes the node's disk and its progress.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct NodeReportDetails {
     /// The disk space that the node has available for new appends.
@@ -95,23 +91,15 @@ pub(crate) struct NodeReportDetails {
     pub(crate) is_exhausted: bool,
     /// The address that the node advertises to clients.
     pub(crate) client: String,
-    #[serde(with = "crate::codec::optional_last_field")]
-    pub(crate) progress: Option<CatchUpProgressReport>,
-}
-
-/// The fields of a report that were added after version 0.1.3.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct CatchUpProgressReport {
     /// A measure of how far the node has caught up: the index of its next entry to apply and, while
     /// it receives a snapshot, the sum of its partitions' committed offsets.
     pub(crate) position: (u64, u64),
     pub(crate) missing_messages: u64,
     pub(crate) problem: Option<String>,
-    #[serde(with = "crate::codec::optional_last_field")]
-    pub(crate) applied: Option<ApplyProgressReport>,
+    pub(crate) applied: ApplyProgressReport,
 }
 
-/// The fields of a report that were added after version 0.1.4.
+/// How far a node has applied the log.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ApplyProgressReport {
     /// The node's apply progress counter. See
@@ -145,7 +133,7 @@ struct PeerState {
     idle_connections: Vec<(Connection, Instant)>,
     last_report: Option<(NodeReport, Instant)>,
     round_trips: [Duration; ROUND_TRIP_SAMPLES],
-    /// The highest `CatchUpProgressReport::position` that the peer has reported, and the time when
+    /// The highest `NodeReportDetails::position` that the peer has reported, and the time when
     /// it first did so.
     furthest_catch_up_position: Option<((u64, u64), Instant)>,
 }
@@ -184,8 +172,7 @@ impl Peers {
         lock(&self.nodes).get_mut(&id).map(access)
     }
 
-    /// Returns the last report of a reachable node. Nodes that support only feature level 1 send no
-    /// reports.
+    /// Returns the last report of a reachable node.
     pub(crate) fn recent_report(&self, id: u64) -> Option<NodeReport> {
         let (report, at) = self.with_peer(id, |peer_state| peer_state.last_report)??;
         (at.elapsed() < self.election_timeout.unreachable_timeout()).then_some(report)
@@ -256,12 +243,9 @@ impl Peers {
     }
 
     /// The progress of a reachable node, and when it last advanced.
-    pub(crate) fn catch_up_progress(&self, id: u64) -> Option<(CatchUpProgressReport, Instant)> {
-        let progress = self
-            .recent_report(id)
-            .and(self.report_details_and_local_append_bytes(id))?
-            .0
-            .progress?;
+    pub(crate) fn catch_up_progress(&self, id: u64) -> Option<(NodeReportDetails, Instant)> {
+        let progress =
+            self.recent_report(id).and(self.report_details_and_local_append_bytes(id))?.0;
         Some((progress, self.with_peer(id, |peer_state| peer_state.furthest_catch_up_position)??.1))
     }
 
@@ -303,11 +287,11 @@ impl Peers {
         {
             self.with_peer(id, |peer_state| {
                 peer_state.last_report = Some((report, Instant::now()));
-                let position = details.as_ref().and_then(|it| Some(it.progress.as_ref()?.position));
+                let position = Some(details.position);
                 if position > peer_state.furthest_catch_up_position.map(|it| it.0) {
                     peer_state.furthest_catch_up_position = position.zip(Some(Instant::now()));
                 }
-                peer_state.report_details_and_local_append_bytes = details.zip(Some(completed));
+                peer_state.report_details_and_local_append_bytes = Some((details, completed));
                 peer_state.round_trips.rotate_right(1);
                 peer_state.round_trips[0] = time;
             });
@@ -399,7 +383,7 @@ impl Peers {
             Ok((QueryResponse::Failed(why), _)) => Err(format!("node {id}: {why}")),
             Ok(_) => Err(format!("node {id} has not caught up; see its /ready")),
             Err(error) => Err(format!(
-                "node {id} is down or runs an older release ({error}); start or upgrade it, or run \
+                "node {id} is down ({error}); start it, or run \
                  `corelog-broker cluster remove {id}` if it is lost for good"
             )),
         }

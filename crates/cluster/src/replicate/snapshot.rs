@@ -37,9 +37,6 @@ pub(crate) enum SnapshotMessage {
 
 /// The receiver's response to a checkpoint: the offset from which it needs each partition, or the
 /// vote of a later leader.
-///
-/// A node that runs an older release and has a full disk adds a trailing field that requests a
-/// snapshot without batches. That field is ignored.
 pub(crate) type ResumeOffsets = Result<Vec<u64>, ViaCodec<Vote>>;
 
 pub(crate) async fn send(

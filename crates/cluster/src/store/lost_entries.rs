@@ -12,7 +12,7 @@ use super::discard::DiscardReason;
 use super::engine_calls::PendingCalls;
 use super::partition_writes::StoredBatchComparison;
 use super::wal::{self, InlineBatchReader, WalRecord};
-use crate::entry::{FeatureLevel, batch_of};
+use crate::entry::batch_of;
 use crate::events;
 use crate::tasks::boxed;
 
@@ -68,11 +68,6 @@ impl Store {
         self.state().hard_state.is_suspect = false;
         drop(write_guard);
         self.save_hard_state(|hard_state| hard_state.is_suspect = false).await?;
-        if self.state().level == FeatureLevel::One {
-            // Remove the `WalRecord::Suspect` records from the log. Older releases cannot read
-            // them, so they would prevent a downgrade.
-            self.rewrite_wal().await?;
-        }
         events::log_node_votes_again();
         Ok(())
     }

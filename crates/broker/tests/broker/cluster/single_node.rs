@@ -26,9 +26,9 @@ fn invalid_cluster_options_are_reported_with_a_hint() {
         (format!("{node} --advertise example"), "expected a host and a port"),
         (format!("{node} --cluster-tls-ca secret"), "needs tls_cert"),
         (format!("{node} --cluster-checkpoint 1ms"), "at least 100ms"),
-        (format!("{node} --cluster grow"), "unrecognized subcommand 'grow'"),
+        (format!("{node} cluster grow"), "unrecognized subcommand 'grow'"),
     ] {
-        let only_check = (!args.contains("grow")).then_some("--print-config");
+        let only_check = (!args.contains("grow")).then_some("print-config");
         let args: Vec<&str> = args.split(' ').chain(["--data", "d"]).chain(only_check).collect();
         let error = nodes.run_broker_cli(&args).unwrap_err();
         assert!(error.contains(hint) && !error.contains("too short"), "{args:?}: {error}");
@@ -56,11 +56,7 @@ fn the_old_variable_does_not_restore_a_root_password_that_a_cluster_has_changed(
 
         // A node's backup starts as a single broker, which does apply the variable.
         let copy = nodes.path("copy");
-        broker_launcher(nodes.data_dir(0))
-            .arg("--backup")
-            .arg(&copy)
-            .run_to_exit()
-            .assert_success();
+        broker_launcher(nodes.data_dir(0)).arg("backup").arg(&copy).run_to_exit().assert_success();
         let single = broker_launcher(&copy).start();
         Client::connect(single.listen_address()).log_in("new").expect_ok();
     }
@@ -135,7 +131,7 @@ fn a_single_node_cluster_reuses_no_offset_after_the_loss_of_a_directory_is_accep
     nodes.stop(0);
     fs::remove_dir_all(nodes.path("0/streams")).unwrap();
     nodes.start(0);
-    let accept = ["--data", "0", "--losses", "--accept", "all", "--yes"];
+    let accept = ["--data", "0", "losses", "--accept", "all", "--yes"];
     assert!(nodes.run_broker_cli(&accept).unwrap().contains("Accepted 0/0/0; restart"));
     nodes.kill(0);
     nodes.start(0);

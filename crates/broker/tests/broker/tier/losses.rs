@@ -1,4 +1,4 @@
-//! Tests `--losses`, `--tier-claim` and `--tier-discard` on the broker executable.
+//! Tests `losses`, `tier claim` and `tier discard` on the broker executable.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -77,21 +77,21 @@ fn polls_skip_lost_messages_only_after_the_operator_accepts_their_loss() {
         .into_iter()
         .for_each(|(base, nth)| corrupt_message(&segment_path(&fixture, base), nth));
     let damaged = fs::read(segment_path(&fixture, 0)).unwrap();
-    assert_command_result(&fixture, "data", "--losses", 0, "Add --full");
+    assert_command_result(&fixture, "data", "losses", 0, "Add --full");
     fs::remove_file(segment_path(&fixture, 4)).unwrap();
-    assert_command_result(&fixture, "data", "--losses --full", 1, "unresolved losses: 4");
+    assert_command_result(&fixture, "data", "losses --full", 1, "unresolved losses: 4");
     assert_command_result(
         &fixture,
         "data",
-        "--losses",
+        "losses",
         1,
         "4 to 7 (4 in all)\n  cause:        missing on the disk",
     );
-    assert_command_result(&fixture, "data", "--losses --accept all", 1, "nothing was accepted");
+    assert_command_result(&fixture, "data", "losses --accept all", 1, "nothing was accepted");
     assert_command_result(
         &fixture,
         "data",
-        "--losses --accept 0/0/0:0-0,0/0/0:1-1 --yes",
+        "losses --accept 0/0/0:0-0,0/0/0:1-1 --yes",
         1,
         "no loss has the id",
     );
@@ -100,7 +100,7 @@ fn polls_skip_lost_messages_only_after_the_operator_accepts_their_loss() {
     assert_command_result(
         &fixture,
         "data",
-        "--losses --accept 0/0/0:0-0 --yes",
+        "losses --accept 0/0/0:0-0 --yes",
         0,
         "Accepted 0/0/0:0-0.",
     );
@@ -108,7 +108,7 @@ fn polls_skip_lost_messages_only_after_the_operator_accepts_their_loss() {
     assert_command_result(
         &fixture,
         "data",
-        "--losses --accept all --yes",
+        "losses --accept all --yes",
         0,
         "Accepted 0/0/0:13-13.",
     );
@@ -123,7 +123,7 @@ fn polls_skip_lost_messages_only_after_the_operator_accepts_their_loss() {
             .query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Timestamp(1), 1, false));
         assert_eq!(parse_poll(&by_time).messages[0].0, 1);
         broker.http.await_metric_value("corelog_damaged_segments", 0.0);
-        assert_command_result(&fixture, "data", "--scrub", 0, "damaged: 0");
+        assert_command_result(&fixture, "data", "scrub", 0, "damaged: 0");
         drop(broker);
         broker = fixture.start_broker("data", "");
     }
@@ -138,11 +138,11 @@ fn a_running_broker_can_accept_the_loss_of_a_directory() {
     broker.send_messages(0..2);
     drop(broker);
     fs::remove_dir_all(fixture.path(PARTITION_DIR)).unwrap();
-    assert_command_result(&fixture, "data", "--losses", 1, "any from 0 on");
+    assert_command_result(&fixture, "data", "losses", 1, "any from 0 on");
     assert!(!fixture.path(PARTITION_DIR).exists());
     let mut broker = fixture.start_broker("data", "");
     broker.http.await_status_and_body("/ready", 503, "corelog-broker losses");
-    assert_command_result(&fixture, "data", "--losses --accept 0/0/0 --yes", 0, "Accepted 0/0/0.");
+    assert_command_result(&fixture, "data", "losses --accept 0/0/0 --yes", 0, "Accepted 0/0/0.");
     broker.send_messages(0..1);
     assert_eq!(broker.verify_messages_and_get_end_offset(0), 1);
 }
@@ -153,47 +153,41 @@ fn polls_skip_accepted_losses_in_evicted_segments_also_after_a_backup_or_restore
     drop(setup.start_with_evicted_messages(13));
     corrupt_message(&bucket_object_paths(&setup, "log")[0], 1);
     fs::remove_file(&bucket_object_paths(&setup, "log")[1]).unwrap();
-    assert_command_result(
-        &setup,
-        "data",
-        "--backup failed --self-contained",
-        1,
-        "corelog-broker losses",
-    );
+    assert_command_result(&setup, "data", "backup failed", 1, "corelog-broker losses");
     fs::create_dir(setup.path("foreign")).unwrap();
     fs::copy(setup.path("cold/catalog"), setup.path("foreign/catalog")).unwrap();
-    assert_command_result(&setup, "data", "--losses --tier off", 1, "name its bucket");
+    assert_command_result(&setup, "data", "losses --tier off", 1, "name its bucket");
     assert_command_result(
         &setup,
         "data",
-        "--losses --full --accept all --yes --tier ./foreign",
+        "losses --full --accept all --yes --tier ./foreign",
         1,
         "restore access",
     );
 
     let catalog = fs::read(setup.path("cold/catalog")).unwrap();
-    assert_command_result(&setup, "data", "--losses --full", 1, "unresolved losses: 2");
-    assert_command_result(&setup, "data", "--losses --accept 0/0/0:1-1 --yes", 0, "Accepted");
+    assert_command_result(&setup, "data", "losses --full", 1, "unresolved losses: 2");
+    assert_command_result(&setup, "data", "losses --accept 0/0/0:1-1 --yes", 0, "Accepted");
     assert!(
         fs::read(setup.path("cold/catalog")).unwrap() == catalog,
         "an offline command must not write to the bucket"
     );
     let mut broker = setup.start_broker("data", "");
     assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![0, 2, 3], STATUS_CANNOT_READ));
-    assert_command_result(&setup, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:4-7.");
+    assert_command_result(&setup, "data", "losses --accept all --yes", 0, "Accepted 0/0/0:4-7.");
     assert_eq!(poll_offsets_and_final_status(&mut broker), rest);
     until("two gaps", || bucket_object_paths(&setup, "gap"), |gaps| gaps.len() == 2);
     broker.await_tier_metric("damaged_objects", 0);
-    assert_command_result(&setup, "data", "--backup whole --self-contained", 0, "backup complete");
+    assert_command_result(&setup, "data", "backup whole", 0, "backup complete");
     drop(broker);
     assert_eq!(poll_offsets_and_final_status(&mut setup.start_broker("whole", "--tier off")), rest);
 
-    assert_command_result(&setup, "data", "--hand-over", 0, "tier restore");
-    assert_command_result(&setup, "new", "--restore", 0, "Restored 1");
+    assert_command_result(&setup, "data", "tier hand-over", 0, "tier restore");
+    assert_command_result(&setup, "new", "tier restore", 0, "Restored 1");
     let mut broker = setup.start_broker("new", "");
     assert_eq!(poll_offsets_and_final_status(&mut broker), rest);
     broker.await_tier_metric("catalog_current", 1);
-    assert_command_result(&setup, "new", "--scrub", 0, "damaged: 0");
+    assert_command_result(&setup, "new", "scrub", 0, "damaged: 0");
     assert!(!broker.process.terminate().contains("object_lost"));
 }
 
@@ -208,7 +202,7 @@ fn damage_that_the_bucket_can_repair_is_not_a_loss() {
     corrupt_message(&segment_path(&setup, 4), 2);
     corrupt_message(&bucket_object_paths(&setup, "log")[1], 2);
     let listed = "6 to 6 (1 in all)\n  cause:        corrupt or unreadable on the disk\n  other copies: bucket (damaged too)";
-    assert_command_result(&setup, "data", "--losses --full --accept all --yes", 0, listed);
+    assert_command_result(&setup, "data", "losses --full --accept all --yes", 0, listed);
     drop(broker);
     assert_eq!(
         poll_offsets_and_final_status(&mut setup.start_broker("data", "")),
@@ -223,9 +217,9 @@ fn the_tier_claim_command_takes_ownership_of_an_empty_bucket() {
     broker.await_tier_metric("catalog_current", 1);
     drop(broker);
     fs::remove_dir_all(setup.path("cold")).unwrap();
-    assert_command_result(&setup, "data", "--tier-discard", 1, "add --yes");
-    assert_command_result(&setup, "typo", "--tier-claim", 1, "typo");
-    assert_command_result(&setup, "data", "--tier-claim", 0, "Restart the broker");
+    assert_command_result(&setup, "data", "tier discard", 1, "add --yes");
+    assert_command_result(&setup, "typo", "tier claim", 1, "typo");
+    assert_command_result(&setup, "data", "tier claim", 0, "Restart the broker");
     let broker = setup.start_broker("data", "");
     broker.await_tier_metric("catalog_current", 1);
 }
@@ -240,13 +234,13 @@ fn the_record_of_an_accepted_loss_is_removed_once_the_lost_bucket_object_is_put_
     assert_command_result(
         &setup,
         "data",
-        "--losses --full --accept all --yes",
+        "losses --full --accept all --yes",
         0,
         "Accepted 0/0/0:0-3.",
     );
     until("recorded", || bucket_object_paths(&setup, "gap"), |gaps| gaps.len() == 1);
     fs::write(&object, intact).unwrap();
-    assert_command_result(&setup, "data", "--scrub", 0, "damaged: 0");
+    assert_command_result(&setup, "data", "scrub", 0, "damaged: 0");
     until("withdrawn", || bucket_object_paths(&setup, "gap"), Vec::is_empty);
     drop(broker);
     corrupt_message(&object, 1);
@@ -256,7 +250,7 @@ fn the_record_of_an_accepted_loss_is_removed_once_the_lost_bucket_object_is_put_
     );
 }
 
-const ACCEPT_ALL_LOSSES_FLAGS: &str = "--losses --accept all --yes";
+const ACCEPT_ALL_LOSSES_FLAGS: &str = "losses --accept all --yes";
 
 fn rename_fixture_path(fixture: &TierFixture, from: &str, to: &str) {
     fs::rename(fixture.path(from), fixture.path(to)).unwrap();
@@ -314,7 +308,7 @@ fn accepting_the_loss_of_both_a_partition_and_the_bucket_requires_tier_claim_fir
         1,
         "run `corelog-broker tier claim` and restart",
     );
-    assert_command_result(&setup, "data", "--tier-claim", 0, "Restart");
+    assert_command_result(&setup, "data", "tier claim", 0, "Restart");
     let mut broker = setup.start_broker("data", "");
     broker.await_tier_metric("catalog_current", 1);
     assert_command_result(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0.");
@@ -357,24 +351,24 @@ fn a_tail_truncated_by_recovery_is_listed_as_a_loss_until_the_operator_accepts_i
     let fixture = untiered_fixture_with_messages("16MiB", 2);
     let manifest = fixture.path(PARTITION_DIR).join("manifest");
     let earlier_mark = fs::read(&manifest).unwrap();
-    for first in ["--losses --full", "--backup backup"] {
+    for first in ["losses --full", "backup backup"] {
         fixture.start_broker("data", "").send_messages(2..6);
         fs::write(&manifest, &earlier_mark).unwrap();
         (2..6).for_each(|nth| corrupt_message(&segment_path(&fixture, 0), nth));
         match first {
-            "--losses --full" => assert_command_result(&fixture, "data", first, 1, ": truncated"),
+            "losses --full" => assert_command_result(&fixture, "data", first, 1, ": truncated"),
             _ => assert_command_result(&fixture, "data", first, 0, "tail_altered"),
         }
-        assert_command_result(&fixture, "data", "--losses", 1, "truncated 4 or more messages");
+        assert_command_result(&fixture, "data", "losses", 1, "truncated 4 or more messages");
         let _broker = fixture.start_broker("data", "");
         assert_command_result(
             &fixture,
             "data",
-            "--losses --accept 0/0/0:2-end --yes",
+            "losses --accept 0/0/0:2-end --yes",
             0,
             "Accepted 0/0/0:2-end.",
         );
-        assert_command_result(&fixture, "data", "--losses", 0, "No unresolved loss");
+        assert_command_result(&fixture, "data", "losses", 0, "No unresolved loss");
     }
     // Put a damaged copy of messages that the log still has into the quarantine, as recovery does
     // when it restores a batch from the journal. Such a copy must not count as a loss.
@@ -382,7 +376,7 @@ fn a_tail_truncated_by_recovery_is_listed_as_a_loss_until_the_operator_accepts_i
     assert!(copy.with_file_name(format!("{:020}.log.accepted.1", 2)).exists());
     fs::copy(segment_path(&fixture, 0), &copy).unwrap();
     corrupt_message(&copy, 0);
-    assert_command_result(&fixture, "data", "--losses", 0, "No unresolved loss");
+    assert_command_result(&fixture, "data", "losses", 0, "No unresolved loss");
 }
 
 #[test]
@@ -394,13 +388,13 @@ fn the_hand_over_command_fails_until_the_loss_of_a_truncated_tail_is_accepted() 
     fs::write(&manifest, &earlier_mark).unwrap();
     (2..6).for_each(|nth| corrupt_message(&segment_path(&fixture, 0), nth));
     fixture.bucket_url = fixture.path("cold").display().to_string();
-    // The first `--hand-over` runs recovery, which truncates the tail. The second must still fail,
+    // The first `tier hand-over` runs recovery, which truncates the tail. The second must still fail,
     // because the loss has not been accepted.
     for expected in ["truncated 4 or more messages", "corelog-broker losses"] {
-        assert_command_result(&fixture, "data", "--hand-over", 1, expected);
+        assert_command_result(&fixture, "data", "tier hand-over", 1, expected);
     }
     assert_command_result(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0:2-end.");
-    assert_command_result(&fixture, "data", "--hand-over", 0, "all 1 partitions");
+    assert_command_result(&fixture, "data", "tier hand-over", 0, "all 1 partitions");
 }
 
 #[test]
@@ -409,7 +403,7 @@ fn accepting_a_loss_is_refused_once_the_missing_files_are_put_back() {
     for lost in [segment_path(&fixture, 4), fixture.path(PARTITION_DIR)] {
         fs::rename(&lost, fixture.path("away")).unwrap();
         let broker = fixture.start_broker("data", "");
-        assert_command_result(&fixture, "data", "--losses --full", 1, "unresolved losses: 1");
+        assert_command_result(&fixture, "data", "losses --full", 1, "unresolved losses: 1");
         fs::rename(fixture.path("away"), &lost).unwrap();
         assert_command_result(
             &fixture,
@@ -420,7 +414,7 @@ fn accepting_a_loss_is_refused_once_the_missing_files_are_put_back() {
         );
         drop(broker);
         assert_eq!(fixture.start_broker("data", "").verify_messages_and_get_end_offset(0), 13);
-        assert_command_result(&fixture, "data", "--losses", 0, "No unresolved loss");
+        assert_command_result(&fixture, "data", "losses", 0, "No unresolved loss");
     }
 }
 
@@ -464,17 +458,17 @@ fn the_losses_command_times_out_on_an_unresponsive_object_store() {
 fn the_tier_discard_command_is_refused_unless_the_local_catalog_was_reported_outdated() {
     let setup = fixture_with_directory_bucket();
     drop(setup.start_with_evicted_messages(1));
-    assert_command_result(&setup, "data", "--tier-discard --yes", 1, "nothing to discard");
+    assert_command_result(&setup, "data", "tier discard --yes", 1, "nothing to discard");
     assert!(!setup.path("data/tier-discard").exists());
     fs::remove_file(setup.path("data/catalog.redb")).unwrap();
     fs::remove_dir_all(setup.path("data/streams")).unwrap();
     let broker = setup.start_broker("data", "");
     broker.process.await_log("tier_catalog_outdated");
     drop(broker);
-    assert_command_result(&setup, "data", "--tier-discard", 1, "only the bucket has: 1");
-    assert_command_result(&setup, "data", "--tier-discard --yes", 0, "Recorded");
+    assert_command_result(&setup, "data", "tier discard", 1, "only the bucket has: 1");
+    assert_command_result(&setup, "data", "tier discard --yes", 0, "Recorded");
     setup.start_broker("data", "").await_tier_metric("catalog_current", 1);
-    assert_command_result(&setup, "data", "--tier-discard --yes", 1, "nothing to discard");
+    assert_command_result(&setup, "data", "tier discard --yes", 1, "nothing to discard");
 }
 
 #[test]
@@ -500,7 +494,7 @@ fn polls_succeed_after_a_corrupt_segment_is_replaced_and_the_losses_command_veri
     let mut broker = fixture.start_broker("data", "");
     assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![], STATUS_CANNOT_READ));
     fs::rename(fixture.path("sound"), segment_path(&fixture, 0)).unwrap();
-    assert_command_result(&fixture, "data", "--losses", 0, "No unresolved loss");
+    assert_command_result(&fixture, "data", "losses", 0, "No unresolved loss");
     assert_eq!(broker.verify_messages_and_get_end_offset(0), 5);
 }
 
@@ -515,7 +509,7 @@ fn a_second_truncation_at_the_same_offset_keeps_the_first_loss_listed() {
         fixture.start_broker("data", "").send_messages(2..3);
         fs::write(&manifest, &earlier_mark).unwrap();
         corrupt_message(&segment_path(&fixture, 0), 2);
-        assert_command_result(&fixture, "data", "--losses", 1, "truncated 1 or more messages");
+        assert_command_result(&fixture, "data", "losses", 1, "truncated 1 or more messages");
         copies.push(copy("altered").unwrap());
     }
     assert!(copies[0] != copies[1] && copy("log.altered.0").unwrap() == copies[0]);
@@ -524,9 +518,9 @@ fn a_second_truncation_at_the_same_offset_keeps_the_first_loss_listed() {
     fixture.start_broker("data", "").send_messages(2..3);
     let second = fixture.path(&format!("{PARTITION_DIR}/quarantine/{:020}.altered", 2));
     fs::copy(segment_path(&fixture, 0), second).unwrap();
-    assert_command_result(&fixture, "data", "--losses", 1, "log.altered.0");
+    assert_command_result(&fixture, "data", "losses", 1, "log.altered.0");
     assert_command_result(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0:2-end.");
-    assert_command_result(&fixture, "data", "--losses", 0, "No unresolved loss");
+    assert_command_result(&fixture, "data", "losses", 0, "No unresolved loss");
     assert!(copy("log.accepted.0").unwrap() == copies[0]);
 }
 
@@ -537,7 +531,7 @@ fn a_pending_tier_discard_command_is_cancelled_if_the_local_catalog_is_replaced(
     rename_fixture_path(&setup, "data/catalog.redb", "catalog");
     rename_fixture_path(&setup, "data/streams", "streams");
     setup.start_broker("data", "").process.await_log("tier_catalog_outdated");
-    assert_command_result(&setup, "data", "--tier-discard --yes", 0, "Recorded");
+    assert_command_result(&setup, "data", "tier discard --yes", 0, "Recorded");
     rename_fixture_path(&setup, "catalog", "data/catalog.redb");
     rename_fixture_path(&setup, "streams", "data/streams");
     drop(setup.start_broker("data", "--tier off"));

@@ -1,4 +1,4 @@
-//! Tests `--take-over`, `--hand-over` and `--restore --read-only` on the broker executable.
+//! Tests `tier take-over`, `tier hand-over` and `tier restore --read-only` on the broker executable.
 
 use std::fs;
 use std::process::Command;
@@ -37,20 +37,20 @@ pub(super) fn assert_command_result(
 fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over() {
     let fixture = TierFixture::new();
     let mut former = fixture.start_with_evicted_messages(6);
-    assert_command_result(&fixture, "data", "--backup backup", 0, "backup");
-    for command in ["--hand-over", "--take-over"] {
+    assert_command_result(&fixture, "data", "backup backup", 0, "backup");
+    for command in ["tier hand-over", "tier take-over"] {
         assert_command_result(&fixture, "data", command, 1, "stop the broker");
     }
     former.send_messages(6..10);
     create_user(&mut former.client, "alice", &[0]).expect_ok();
     drop(former);
-    assert_command_result(&fixture, "data", "--hand-over", 0, "0 of 1 partitions verified");
-    assert_command_result(&fixture, "drill", "--restore --read-only", 0, "next offset 10");
+    assert_command_result(&fixture, "data", "tier hand-over", 0, "0 of 1 partitions verified");
+    assert_command_result(&fixture, "drill", "tier restore --read-only", 0, "next offset 10");
     assert_eq!(fixture.start_broker("drill", "").verify_messages_and_get_end_offset(0), 10);
-    assert_command_result(&fixture, "data", "--hand-over", 0, "all 1 partitions");
+    assert_command_result(&fixture, "data", "tier hand-over", 0, "all 1 partitions");
 
-    assert_command_result(&fixture, "backup", "--hand-over", 1, "tier take-over");
-    assert_command_result(&fixture, "backup", "--take-over", 0, "at offset 6, next offset 10");
+    assert_command_result(&fixture, "backup", "tier hand-over", 1, "tier take-over");
+    assert_command_result(&fixture, "backup", "tier take-over", 0, "at offset 6, next offset 10");
     assert!(
         fixture.path(&format!("backup/streams/0/topics/0/partitions/0/{:020}.log", 10)).exists()
     );
@@ -65,11 +65,11 @@ fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over(
     // Make the former owner diverge by writing offset 10, which the new owner has already used. It
     // accepts that send only with tiering off.
     fixture.start_broker("data", "--tier off").send_messages(10..11);
-    assert_command_result(&fixture, "data", "--take-over", 1, "differs from offset 10");
+    assert_command_result(&fixture, "data", "tier take-over", 1, "differs from offset 10");
     assert_command_result(
         &fixture,
         "data",
-        "--take-over --keep-local",
+        "tier take-over --keep-local",
         0,
         "kept the local messages from offset 10",
     );
@@ -80,7 +80,7 @@ fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over(
 fn a_backup_older_than_the_bucket_refuses_sends_until_it_takes_the_bucket_over() {
     let fixture = TierFixture::new();
     let mut former = fixture.start_with_evicted_messages(5);
-    assert_command_result(&fixture, "data", "--backup backup", 0, "backup");
+    assert_command_result(&fixture, "data", "backup backup", 0, "backup");
     former.send_messages(5..9);
     former.await_tier_metric("evicted_segments_total", 2);
     drop(former);
@@ -89,7 +89,7 @@ fn a_backup_older_than_the_bucket_refuses_sends_until_it_takes_the_bucket_over()
     assert_ne!(send(&mut older.client, &partition_selector(0), &["refused"]).status(), 0);
     older.http.await_status_and_body("/ready", 503, "the bucket holds later messages");
     drop(older);
-    assert_command_result(&fixture, "backup", "--take-over", 0, "next offset 8");
+    assert_command_result(&fixture, "backup", "tier take-over", 0, "next offset 8");
     let mut owner = fixture.start_broker("backup", "");
     owner.send_messages(8..9);
     assert_eq!(owner.verify_messages_and_get_end_offset(0), 9);
@@ -114,21 +114,21 @@ fn a_copy_does_not_fence_the_running_broker_and_only_the_owner_accepts_sends() {
     assert!(!copy.process.log().contains("tier_started"));
     drop((original, copy));
 
-    assert_command_result(&fixture, "drill", "--restore --read-only", 0, "next offset 8");
+    assert_command_result(&fixture, "drill", "tier restore --read-only", 0, "next offset 8");
     let mut drill = fixture.start_broker("drill", "");
     drill.http.await_status_and_body("/ready", 200, "");
     assert!(is_refused(&mut drill));
-    assert_command_result(&fixture, "new", "--restore", 0, "next offset 8");
+    assert_command_result(&fixture, "new", "tier restore", 0, "next offset 8");
     fixture.start_broker("data", "").process.await_log("tier_fenced");
     let mut fenced = fixture.start_broker("data", "--tier off");
     fenced.http.await_status_and_body("/ready", 503, "tier take-over");
     assert!(is_refused(&mut fenced));
     for data in ["data", "drill"] {
-        assert_command_result(&fixture, data, "--tier-confirm", 1, "tier take-over");
+        assert_command_result(&fixture, data, "tier confirm", 1, "tier take-over");
         assert!(!fixture.path(data).join("tier-confirm").exists());
     }
-    assert_command_result(&fixture, "data", "--tier-claim", 0, "Recorded");
-    assert_command_result(&fixture, "data", "--tier-confirm", 0, "Recorded");
+    assert_command_result(&fixture, "data", "tier claim", 0, "Recorded");
+    assert_command_result(&fixture, "data", "tier confirm", 0, "Recorded");
 }
 
 #[test]
@@ -138,13 +138,13 @@ fn tier_commands_with_invalid_flags_or_no_data_directory_fail_and_create_no_file
         "--read-only",
         "--keep-local",
         "--self-contained",
-        "--take-over --read-only",
-        "--restore --keep-local",
-        "--hand-over --take-over",
+        "tier take-over --read-only",
+        "tier restore --keep-local",
+        "tier hand-over tier take-over",
     ] {
-        assert_command_result(&fixture, "data", &format!("{flags} --print-config"), 2, "Usage");
+        assert_command_result(&fixture, "data", flags, 2, "Usage");
     }
-    for command in ["--hand-over", "--take-over"] {
+    for command in ["tier hand-over", "tier take-over"] {
         assert_command_result(&fixture, "data", command, 1, "check --data");
     }
     assert_eq!(fs::read_dir(fixture.path("")).unwrap().count(), 0);
@@ -154,7 +154,7 @@ fn tier_commands_with_invalid_flags_or_no_data_directory_fail_and_create_no_file
 fn a_self_contained_backup_needs_no_bucket() {
     let mut fixture = TierFixture::new();
     drop(fixture.start_with_evicted_messages(6));
-    assert_command_result(&fixture, "data", "--backup backup --self-contained", 0, "backup");
+    assert_command_result(&fixture, "data", "backup backup", 0, "backup");
     assert!(fixture.path("data/catalog.tier").exists());
     fixture.bucket_url = fixture.path("empty").display().to_string();
     assert_eq!(fixture.start_broker("backup", "").verify_messages_and_get_end_offset(0), 6);
@@ -188,9 +188,9 @@ fn a_new_data_directory_with_a_non_empty_bucket_refuses_sends_until_it_is_restor
     new.process.await_log("run `corelog-broker tier restore` with the same --data");
     new.http.await_status_and_body("/ready", 503, "tier restore");
     drop(new);
-    assert_command_result(&fixture, "new", "--restore", 0, "next offset 4");
+    assert_command_result(&fixture, "new", "tier restore", 0, "next offset 4");
     assert!(!fixture.path("new/users").exists() && fixture.path("new/users.old-1").exists());
-    assert_command_result(&fixture, "new", "--restore", 1, "is not empty");
+    assert_command_result(&fixture, "new", "tier restore", 1, "is not empty");
     let mut new = fixture.start_broker("new", "");
     new.send_messages(4..5);
     assert_eq!(new.verify_messages_and_get_end_offset(0), 5);

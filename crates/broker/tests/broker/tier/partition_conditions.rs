@@ -113,14 +113,14 @@ fn apply_remedy(fixture: &TierFixture, condition: Condition, remedy: &str) {
             assert_command_result(
                 fixture,
                 "data",
-                "--take-over --keep-local",
+                "tier take-over --keep-local",
                 0,
                 "kept the local messages",
             );
         }
         "tier take-over" => assert_command_result(fixture, "data", remedy, 0, "next offset 8"),
         "corelog-broker losses" => {
-            assert_command_result(fixture, "data", "--losses --accept all --yes", 0, "Accepted")
+            assert_command_result(fixture, "data", "losses --accept all --yes", 0, "Accepted")
         }
         _ => {}
     }
@@ -160,13 +160,13 @@ fn run_commands_and_collect_unexpected_results(
                     == 0,
                 None,
             ),
-            Backup => cli(&format!("--backup backup-{}", failing.len())),
-            Scrub if must_fail => (cli("--scrub").0, None),
-            Scrub => cli("--scrub"),
-            ListLosses => cli("--losses"),
+            Backup => cli(&format!("backup backup-{}", failing.len())),
+            Scrub if must_fail => (cli("scrub").0, None),
+            Scrub => cli("scrub"),
+            ListLosses => cli("losses"),
             HandOverBucket => {
                 drop(process.take());
-                cli("--hand-over")
+                cli("tier hand-over")
             }
         };
         let remedy = if (command, remedy) == (ListLosses, "corelog-broker losses") {

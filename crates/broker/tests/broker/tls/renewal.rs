@@ -139,7 +139,7 @@ fn a_malformed_chain_is_refused() {
         let launcher = broker_launcher("data")
             .working_dir(&dir)
             .flags("--tls-cert cert.pem --tls-key key.pem");
-        launcher.arg("--print-config").run_to_exit().assert_code_and_output(1, expected);
+        launcher.arg("print-config").run_to_exit().assert_code_and_output(1, expected);
     }
 }
 

@@ -64,7 +64,7 @@ fn the_catalog_and_partition_directories_are_restored_from_the_peers() {
     damage_and_restart_node(&mut nodes, |nodes| {
         fs::remove_dir_all(nodes.path("2/streams")).unwrap()
     });
-    nodes.run_broker_cli(&["--data", "2", "--scrub"]).unwrap();
+    nodes.run_broker_cli(&["--data", "2", "scrub"]).unwrap();
     nodes.remove_all_members_except(2);
     nodes.assert_serves(0..5);
 }
@@ -223,7 +223,7 @@ fn restoring_an_old_streams_directory_does_not_bring_back_an_uncommitted_send() 
         nodes.kill(node);
         copy_consistent_snapshot(&volume, &streams);
         if has_forks {
-            let backup = nodes.run_broker_cli(&["--data", &node.to_string(), "--backup", "backup"]);
+            let backup = nodes.run_broker_cli(&["--data", &node.to_string(), "backup", "backup"]);
             assert!(backup.as_ref().is_err_and(|it| it.contains("abandoned")), "{backup:?}");
             let _ = fs::remove_dir_all(nodes.path("backup"));
         } else {

@@ -50,7 +50,7 @@ fn a_wiped_node_must_be_replaced_and_a_survivor_can_start_a_new_cluster() {
     nodes.kill(1);
     fs::remove_dir_all(nodes.data_dir(1)).unwrap();
     nodes.start(1);
-    let refusal = nodes.run_broker_cli(&["--data", "1", "--backup", "wiped"]).unwrap_err();
+    let refusal = nodes.run_broker_cli(&["--data", "1", "backup", "wiped"]).unwrap_err();
     assert!(refusal.contains("incomplete: this node "), "{refusal}");
     assert!(
         nodes
@@ -73,11 +73,11 @@ fn a_wiped_node_must_be_replaced_and_a_survivor_can_start_a_new_cluster() {
     nodes.send_messages(1..2, 10);
     (0..2).for_each(|node| nodes.kill(node));
 
-    for args in [&["--data", "1"][..], &["--data", "1", "--rebuild-catalog"]] {
+    for args in [&["--data", "1"][..], &["--data", "1", "rebuild-catalog"]] {
         assert!(nodes.run_broker_cli(args).unwrap_err().contains("belongs to a cluster"));
     }
     fs::remove_dir_all(nodes.data_dir(2)).unwrap();
-    nodes.run_broker_cli(&["--data", "1", "--backup", "2"]).unwrap();
+    nodes.run_broker_cli(&["--data", "1", "backup", "2"]).unwrap();
     nodes.start_with(2, &[]);
     assert_eq!(nodes.poll_offsets_and_final_status(0).0[0], 0);
     nodes.kill(2);
@@ -115,7 +115,7 @@ fn a_removed_node_reports_its_removal_and_can_be_added_again() {
         nodes.await_unready(node, "was removed from its cluster");
     }
     nodes.kill(2);
-    let refusal = nodes.run_broker_cli(&["--data", "1", "--backup", "stale"]).unwrap_err();
+    let refusal = nodes.run_broker_cli(&["--data", "1", "backup", "stale"]).unwrap_err();
     assert!(refusal.contains("the backup is incomplete"), "{refusal}");
     nodes.run_cluster_command(0, &["add", &nodes.peer_listen_address(1)]).unwrap();
     nodes.await_all_caught_up();

@@ -54,20 +54,20 @@ impl Remedy {
     ) -> Result<(), String> {
         node.append_to_transcript(&format!("remedy: {self:?}"));
         match self {
-            Remedy::RebuildCatalog => node.run_broker_command("--rebuild-catalog")?,
-            Remedy::Claim => node.run_broker_command("--tier-claim")?,
-            Remedy::TakeOver => node.run_broker_command("--take-over")?,
-            Remedy::KeepLocal => node.run_broker_command("--take-over --keep-local")?,
+            Remedy::RebuildCatalog => node.run_broker_command("rebuild-catalog")?,
+            Remedy::Claim => node.run_broker_command("tier claim")?,
+            Remedy::TakeOver => node.run_broker_command("tier take-over")?,
+            Remedy::KeepLocal => node.run_broker_command("tier take-over --keep-local")?,
             // The command may refuse, with the advice to start the broker and to try again.
             Remedy::AcceptLoss => {
-                node.run_broker_command("--losses --accept all --yes").or_else(|output| {
+                node.run_broker_command("losses --accept all --yes").or_else(|output| {
                     if output.contains("Run this again once") { Ok(()) } else { Err(output) }
                 })?
             }
-            Remedy::Confirm => node.run_broker_command("--tier-confirm")?,
+            Remedy::Confirm => node.run_broker_command("tier confirm")?,
             Remedy::Restore => {
                 let new = NodeUnderTest { data_dir: node.root.join("replacement"), ..node.clone() };
-                new.run_broker_command("--restore")?;
+                new.run_broker_command("tier restore")?;
                 *node = new;
             }
             Remedy::RemoveUsers => fs::remove_file(node.data_dir.join("users")).unwrap(),

@@ -110,7 +110,7 @@ impl<'a> RecoveryTrial<'a> {
     pub(crate) fn run(&mut self) {
         let (broker, mut client) = self.recover();
         // The scrub fails if it finds damage. The resulting state is checked below.
-        let scrubbed = self.node.run_broker_command("--scrub");
+        let scrubbed = self.node.run_broker_command("scrub");
         assert!(scrubbed.is_ok() || !self.case.faults.is_empty(), "a healthy node fails a scrub");
         self.check_losses_are_reported();
         self.check_users(&broker);
@@ -521,7 +521,7 @@ impl<'a> RecoveryTrial<'a> {
     /// Restores a new node from the bucket alone, and checks that it has all data.
     fn check_restore_from_bucket(&self) {
         let node = NodeUnderTest { data_dir: self.node.root.join("restored"), ..self.node.clone() };
-        node.run_broker_command("--restore").expect("the final restore fails");
+        node.run_broker_command("tier restore").expect("the final restore fails");
         let broker = node.start(&[]).expect("the restored broker does not start");
         let mut client = self.log_in(&broker).expect("root cannot log in after a restore");
         self.check_messages_are_served("after a restore", &mut client);

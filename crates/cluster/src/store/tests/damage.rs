@@ -9,9 +9,8 @@ use openraft::storage::RaftLogStorage;
 
 use super::harness::{LARGE_PAYLOAD_BYTES, PARTITION_ID, SMALL_PAYLOAD_BYTES, TestNode};
 use crate::Addresses;
-use crate::entry::{FeatureLevel, Vote};
+use crate::entry::Vote;
 use crate::store::checkpoint::{CHECKPOINT_FILE_NAMES, Checkpoint};
-use crate::store::wal::{ReplayItem, WalRecord, WalWriter};
 
 const WAL_DIR: &str = "cluster/log";
 
@@ -94,27 +93,6 @@ async fn batches_whose_entries_were_lost_are_replaced_by_conflicting_entries() {
         node.apply_all_entries().await;
         assert_eq!(node.visible_payload_tags().await, [1, 8, 9]);
     }
-}
-
-#[tokio::test]
-async fn at_feature_level_one_clearing_the_suspect_flag_also_removes_it_from_the_raft_wal() {
-    let node =
-        leader_and_follower().await.1.disk_image().flip_bit_in_payload(WAL_DIR, 2).open().await;
-    let has_mark = async || {
-        let mut has_mark = false;
-        let visit = |found| {
-            has_mark |= matches!(
-                found,
-                ReplayItem::DamagedUpTo(_) | ReplayItem::WalRecord(_, WalRecord::Suspect)
-            )
-        };
-        WalWriter::replay(node.store.wal_client.clone(), visit).await.unwrap();
-        has_mark
-    };
-    assert!(has_mark().await);
-    node.store.state().level = FeatureLevel::One;
-    node.store.clear_lost_entries_flag().await.unwrap();
-    assert!(!has_mark().await);
 }
 
 #[tokio::test]

@@ -22,8 +22,7 @@ use crate::entry::{
     Vote,
 };
 use crate::net::peers::{
-    ApplyProgressReport, CatchUpProgressReport, NodeReport, NodeReportDetails, PeerQuery,
-    QueryResponse, StoredOffsetRange,
+    ApplyProgressReport, NodeReport, NodeReportDetails, PeerQuery, QueryResponse, StoredOffsetRange,
 };
 use crate::net::{FeatureLevelInfo, RaftCall, Reply, Request};
 use crate::replicate::snapshot::{ResumeOffsets, SnapshotMessage};
@@ -261,8 +260,8 @@ fn add_feature_level_two_types(lines: &mut GoldenHexLines) {
         ],
     );
     lines.add("operation", [Action::Upgrade, Action::Amend(vec![8])]);
-    let levels = |missing_messages| FeatureLevelInfo { current: 1, supported: 2, missing_messages };
-    lines.add("levels", [(Request::Levels, Reply::Levels(levels(None)))]);
+    let levels = FeatureLevelInfo { current: 1, supported: 2, missing_messages: [(11, 9)].into() };
+    lines.add("levels", [(Request::Levels, Reply::Levels(levels))]);
     let batch = crate::entry::batch_of(&sample_entries()[2]).unwrap().clone();
     lines.add(
         "query",
@@ -284,10 +283,19 @@ fn add_feature_level_two_types(lines: &mut GoldenHexLines) {
         last: Some(log_id(7, 400)),
         ahead_bytes: 5,
     };
+    let details = NodeReportDetails {
+        spare_bytes: 6,
+        is_exhausted: true,
+        client: "c:2".into(),
+        position: (7, 8),
+        missing_messages: 9,
+        problem: Some("a".into()),
+        applied: ApplyProgressReport { steps: 3, membership_index: 4, members: vec![5] },
+    };
     lines.add(
         "response",
         [
-            QueryResponse::Report(report, None),
+            QueryResponse::Report(report, details),
             QueryResponse::Batches("b".into()),
             QueryResponse::Deleted,
             QueryResponse::Damaged,
@@ -295,13 +303,6 @@ fn add_feature_level_two_types(lines: &mut GoldenHexLines) {
             QueryResponse::Failed("why".to_owned()),
         ],
     );
-    let details = |progress| NodeReportDetails {
-        spare_bytes: 6,
-        is_exhausted: true,
-        client: "c:2".into(),
-        progress,
-    };
-    lines.add("details", [QueryResponse::Report(report, Some(details(None)))]);
     lines.add("locate", [Request::Locate(vec!["p:1".to_owned()])]);
     lines.add("catalog", [(Request::Catalog { cluster: 3 }, Reply::Catalog(vec![8]))]);
     lines.add(
@@ -309,16 +310,6 @@ fn add_feature_level_two_types(lines: &mut GoldenHexLines) {
         [(PeerQuery::AcceptedLoss(sample_partition(), 5), QueryResponse::AcceptedLoss(Some(5..9)))],
     );
     lines.add("adopt", [PeerQuery::AdoptLoss(sample_partition(), 5..9)]);
-    let progress = CatchUpProgressReport {
-        position: (7, 8),
-        missing_messages: 9,
-        problem: Some("a".into()),
-        applied: None,
-    };
-    let applied = Some(ApplyProgressReport { steps: 3, membership_index: 4, members: vec![5] });
-    let all = [progress.clone(), CatchUpProgressReport { applied, ..progress }];
-    lines.add("progress", all.map(|it| details(Some(it))));
-    lines.add("missing", [levels(Some([(11, 9)].into()))]);
 }
 
 #[test]
@@ -327,12 +318,6 @@ fn an_unknown_variant_or_version_is_reported_as_from_a_newer_release() {
         let error = WalRecord::decode(version, &bytes).map(drop).unwrap_err();
         assert!(error.to_string().contains("newer release"), "{error}");
     }
-}
-
-#[test]
-fn decoding_resume_offsets_ignores_the_trailing_field_that_older_releases_send() {
-    let wanted: ResumeOffsets = crate::codec::decode("the message", &[0, 1, 1, 1, 9]).unwrap();
-    assert_eq!(wanted.ok(), Some(vec![1]));
 }
 
 #[test]

@@ -73,7 +73,7 @@ impl RunningBackup {
     /// Starts a backup to `path`. `broker` is the broker command with a node's options.
     pub fn start(mut broker: Command, path: PathBuf, shared: &RoundState) -> RunningBackup {
         let (ends, required_ends) = (end_offsets(shared), [0; SLOW_CONSUMER_PARTITION]);
-        broker.args(["--self-contained", "--backup"]).arg(&path);
+        broker.arg("backup").arg(&path);
         RunningBackup {
             command_thread: thread::spawn(move || disk::run_command(&mut broker)),
             path,

@@ -31,16 +31,16 @@ enum Remedy {
 
 /// The phrases in a node's output that recommend a remedy, in order of preference.
 const REMEDY_BY_OUTPUT_PHRASE: &[(&str, Remedy)] = &[
-    (DATA_DIR_MAY_BE_COPY_MESSAGE, Remedy::Run("--tier-confirm")),
+    (DATA_DIR_MAY_BE_COPY_MESSAGE, Remedy::Run("tier confirm")),
     ("replace it in the cluster", Remedy::Replace),
     ("cluster replace", Remedy::Replace),
     ("replace the node", Remedy::Replace),
     ("in no cluster", Remedy::Replace),
-    ("corelog-broker rebuild-catalog", Remedy::Run("--rebuild-catalog")),
-    ("tier claim", Remedy::Run("--tier-claim")),
-    ("tier take-over", Remedy::Run("--take-over")),
+    ("corelog-broker rebuild-catalog", Remedy::Run("rebuild-catalog")),
+    ("tier claim", Remedy::Run("tier claim")),
+    ("tier take-over", Remedy::Run("tier take-over")),
     ("corelog-broker losses", Remedy::AcceptLoss),
-    ("tier confirm", Remedy::Run("--tier-confirm")),
+    ("tier confirm", Remedy::Run("tier confirm")),
 ];
 
 /// Waits until `node` is ready and passes a scrub. Applies the remedies that it recommends, unless
@@ -104,7 +104,7 @@ fn check_health(harness: &mut Harness, node: usize) -> Result<(), String> {
             return Err(DATA_DIR_MAY_BE_COPY_MESSAGE.to_owned());
         }
     }
-    run_command(harness.broker_command(node).arg("--scrub")).map(drop)
+    run_command(harness.broker_command(node).arg("scrub")).map(drop)
 }
 
 /// Applies the remedy and restarts the node. Returns the error output if the remedy's command
@@ -115,11 +115,11 @@ fn apply_remedy(harness: &mut Harness, node: usize, remedy: Remedy) -> Result<St
         Remedy::Replace => {
             return harness.wipe_and_replace_node(node, true).map(|()| String::new());
         }
-        Remedy::Run(flag) => harness
+        Remedy::Run(words) => harness
             .halt_nodes_and_wait(&[node], ProcessState::Dead)
-            .map(|()| run_command(command.arg(flag)))?,
+            .map(|()| run_command(command.args(words.split(' '))))?,
         // The node must be running, so that it can try its peers' copies.
-        Remedy::AcceptLoss => run_command(command.args(["--losses", "--accept", "all", "--yes"])),
+        Remedy::AcceptLoss => run_command(command.args(["losses", "--accept", "all", "--yes"])),
     };
     harness.halt_nodes_and_wait(&[node], ProcessState::Dead)?;
     harness.resume_or_restart(node, true).map(|()| outcome.err().unwrap_or_default())

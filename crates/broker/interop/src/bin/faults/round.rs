@@ -198,12 +198,7 @@ impl FaultInjectionRound<'_> {
             let copy =
                 Node::new(&self.args.broker_executable, self.directory, &format!("copy-{node}"));
             std::fs::create_dir_all(&copy.data_dir).unwrap();
-            disk::run_command(
-                harness
-                    .broker_command(node)
-                    .args(["--self-contained", "--backup"])
-                    .arg(&copy.data_dir),
-            )?;
+            disk::run_command(harness.broker_command(node).arg("backup").arg(&copy.data_dir))?;
             copies.push(copy);
         }
         let start = |at| {
