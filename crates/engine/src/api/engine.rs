@@ -307,7 +307,7 @@ fn close(running: RunningEngine) -> Result<(), CloseError> {
     let result = match is_clean {
         true if topics.is_empty() => Ok(()),
         true => Err(CloseError::AppendsFailed { topics }),
-        false => Err(CloseError::Incomplete { partitions, shards, clock: None }),
+        false => Err(CloseError::Incomplete { partitions, shards }),
     };
     events.log_engine_closed(&result, began.elapsed());
     result

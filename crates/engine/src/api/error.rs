@@ -3,7 +3,6 @@
 use std::fmt;
 use std::io;
 
-use corelog_io::IoError;
 use corelog_shard::{ControlError, PartitionId, Unavailable};
 
 use crate::catalog::CatalogError;
@@ -39,8 +38,6 @@ pub enum CloseError {
         /// The shards that stopped because of a bug or failed to close their journal, each with its
         /// index and the cause.
         shards: Vec<(usize, String)>,
-        /// Always `None`, because closing does not write the clock record.
-        clock: Option<IoError>,
     },
     /// The engine closed cleanly, but appends of handles have failed whose results were dropped, and
     /// which no flush has reported.
@@ -59,13 +56,12 @@ impl fmt::Display for CloseError {
             CloseError::OnShard => {
                 f.write_str("cannot wait on a shard thread; the engine closes in the background")
             }
-            CloseError::Incomplete { partitions, shards, clock } => {
+            CloseError::Incomplete { partitions, shards } => {
                 f.write_str("unclean shutdown (the next startup runs recovery)")?;
                 let mut reasons = partitions
                     .iter()
                     .map(|(id, why)| format!("{id}: {why}"))
-                    .chain(shards.iter().map(|(shard, why)| format!("shard {shard}: {why}")))
-                    .chain(clock.iter().map(ToString::to_string));
+                    .chain(shards.iter().map(|(shard, why)| format!("shard {shard}: {why}")));
                 let shown: Vec<_> = reasons.by_ref().take(3).collect();
                 write!(f, ": {}", shown.join("; "))?;
                 match reasons.count() {
@@ -87,11 +83,7 @@ impl std::error::Error for CloseError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
             CloseError::OnShard | CloseError::AppendsFailed { .. } => None,
-            CloseError::Incomplete { partitions, clock, .. } => match (partitions.first(), clock) {
-                (Some((_, why)), _) => Some(why),
-                (None, Some(error)) => Some(error),
-                (None, None) => None,
-            },
+            CloseError::Incomplete { partitions, .. } => Some(&partitions.first()?.1),
             CloseError::Thread(error) => Some(error),
         }
     }

@@ -24,10 +24,6 @@ pub struct EngineStats {
     pub direct_io: bool,
     /// The runtime of the shards.
     pub runtime: Runtime,
-    /// Always 0: failures to write the clock record are not counted.
-    pub clock_failures: u64,
-    /// Always `None`: failures to write the clock record are not reported.
-    pub clock_failure: Option<String>,
     /// The number of panics in tasks on shards, including the embedder's. A panic in a partition's
     /// task takes that partition out of service.
     pub panics: u64,

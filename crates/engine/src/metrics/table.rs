@@ -59,8 +59,6 @@ use Unit::{Bytes, Count, Seconds};
 pub(super) const ENGINE_METRICS: &[Metric<EngineStats>] = &[
     counter("corelog_panics_total", Count, |e| e.panics,
         "Tasks that panicked on a shard."),
-    counter("corelog_clock_failures_total", Count, |e| e.clock_failures,
-        "Always 0; kept for existing dashboards."),
     gauge("corelog_direct_io", Count, |e| e.direct_io.into(),
         "1 if I/O bypasses the page cache, 0 if the file system rejects O_DIRECT or buffers its writes."),
 ];

@@ -137,7 +137,7 @@ fn assert_executor_death_is_isolated(runtime: Runtime) {
     assert_eq!(first_byte_of_each_stored_payload(&client, alive), (0..11).collect::<Vec<_>>());
     assert_eq!(first_byte_of_each_payload(&held), (0..10).collect::<Vec<_>>());
     match engine.close_blocking() {
-        Err(CloseError::Incomplete { partitions, shards, clock: None }) => {
+        Err(CloseError::Incomplete { partitions, shards }) => {
             assert!(partitions.is_empty(), "the other one's are in order: {partitions:?}");
             assert!(shards.iter().all(|(shard, _)| *shard == dying_shard), "{shards:?}");
             let text = shards.iter().map(|(_, why)| why.as_str()).collect::<String>();

@@ -489,10 +489,6 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         }
     }
 
-    /// Does nothing. It remains for programs that were written against release 0.1.4.
-    #[doc(hidden)]
-    pub fn prefetch<'a>(_partitions: impl Iterator<Item = &'a Self> + Clone) {}
-
     /// Completes when all batches appended before the call have reached `ack`. The flush is queued
     /// when this is called, not when the future is polled. Dropping the future does not cancel it.
     pub fn flush(&self, ack: Ack) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
