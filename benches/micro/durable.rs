@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corelog::{Ack, Limits, PartitionId, ShardContext, TopicConfig};
-use corelog_bench::ceiling::{CeilingError, Layout, Many};
 use corelog_bench::latency::Latency;
 use corelog_bench::micro::{
     self, Cpu, Failed, OneShard, Options, Ratio, Row, Run, Sample, Table, Unit, partition,
 };
+use corelog_bench::raw_io::{Layout, Many, RawIoError};
 
 /// The payload size of the single message in each batch.
 const PAYLOAD_BYTES: usize = 100;
@@ -75,7 +75,7 @@ impl DurableBench<'_> {
     /// Compares one producer, on the shard and on another thread, with one raw synced write at a
     /// time.
     fn measure_one_producer(&self, round: u32, table: &mut Table) -> Result<PhaseResult, Failed> {
-        let ring = || Ok(self.run.ceiling.synced_once(u32::MAX, self.phase_time)?);
+        let ring = || Ok(self.run.raw_io.synced_once(u32::MAX, self.phase_time)?);
         let (synced, single) =
             self.run.pair(round, ring, || self.produce_on_shard(SHARED_TOPIC, 1))?;
         let (_, best) = synced.best();
@@ -111,7 +111,7 @@ impl DurableBench<'_> {
         };
         warm_up.produce_on_shard(SHARED_TOPIC, 1)?;
         let bench = DurableBench { phase_time: self.phase_time, ..warm_up };
-        let ring = || Ok(self.run.ceiling.synced_once(u32::MAX, self.phase_time)?);
+        let ring = || Ok(self.run.raw_io.synced_once(u32::MAX, self.phase_time)?);
         let (synced, single) =
             self.run.pair(round, ring, || bench.produce_on_shard(SHARED_TOPIC, 1))?;
         let (_, best) = synced.best();
@@ -132,7 +132,7 @@ impl DurableBench<'_> {
         single: &PhaseResult,
         table: &mut Table,
     ) -> Result<(), Failed> {
-        self.run.place.settle()?;
+        self.run.work_dir.settle()?;
         let concurrent = self.produce_on_shard(SHARED_TOPIC, PRODUCERS)?;
         let new = |row: Row| row.unit(Unit::PerS).beside("1 producer", Ratio::Times).reach("20 x");
         table.row("64 producers on the shard, 1 partition", new).add(Sample {
@@ -141,9 +141,9 @@ impl DurableBench<'_> {
             cpu: Some(concurrent.cpu),
         });
         let many = |layout| {
-            let (method, depth) = (self.run.ceiling.sync_methods()[0], PRODUCERS as usize);
+            let (method, depth) = (self.run.raw_io.sync_methods()[0], PRODUCERS as usize);
             let many = Many { layout, method, block: 4096, depth };
-            Ok::<_, CeilingError>(self.run.ceiling.synced_many(many, self.phase_time)?.per_s)
+            Ok::<_, RawIoError>(self.run.raw_io.synced_many(many, self.phase_time)?.per_s)
         };
         let (best, spread) = self.run.pair(
             round,

@@ -303,7 +303,7 @@ impl JournalBench<'_> {
                 many.create(&TopicConfig::default())?;
             }
             many.append(0..partitions, 1, &batch)?;
-            self.run.place.settle()?;
+            self.run.work_dir.settle()?;
             let count = partitions * BATCHES_PER_PARTITION;
             let load = || many.append(0..count, 1, &batch).map(|_| u64::from(count));
             let sustained = self.repeat_load(many.client, until, load)?;
@@ -371,7 +371,7 @@ impl JournalBench<'_> {
         let all = 10 * few;
         self.run.fresh_dir(0)?;
         self.run
-            .place
+            .work_dir
             .need_space(u64::from(all) * PARTITION_DISK_OVERHEAD_BYTES, Some("--partitions"))?;
         let side = |partitions| -> Result<child::Told, Failed> {
             let dir = self.run.fresh_dir(0)?;
@@ -441,7 +441,7 @@ impl JournalBench<'_> {
         let many = Many { client: engine.client(), topic: 0, partitions };
         many.create(&TopicConfig { enforce_fsync, ..TopicConfig::default() })?;
         many.flush(0..partitions)?;
-        self.run.place.settle()?;
+        self.run.work_dir.settle()?;
         Ok(engine)
     }
 
@@ -486,7 +486,7 @@ impl JournalBench<'_> {
         batches: u32,
     ) -> Result<child::Told, Failed> {
         self.run.interrupt.check()?;
-        self.run.place.settle()?;
+        self.run.work_dir.settle()?;
         let step = step.to_possible_value().expect("no step is hidden");
         let mut program = child::program(self.run.options)?;
         program.arg("--open").arg(dir).arg("--step").arg(step.get_name());

@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use clap::{Parser, ValueEnum};
 use corelog::{Client, TopicConfig};
-use corelog_bench::ceiling::Shape;
 use corelog_bench::micro::{
     self, Failed, HasOptions, Many, Options, Ratio, Row, Run, Sample, Table, Unit, child, mib, ms,
     process,
 };
+use corelog_bench::raw_io::Shape;
 
 /// The open file limit of the measured process.
 const OPEN_FILES_MAX: u64 = 4096;
@@ -110,7 +110,7 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
             ChildProcessStep::Recover,
         ];
         for step in &steps[..if args.no_kill { 2 } else { 4 }] {
-            run.place.settle()?;
+            run.work_dir.settle()?;
             let mut reported = run_child(run, args, &dir, *step, partitions)?;
             if let Some(&(_, few)) = reported.iter().find(|(name, _)| name == "ten_of_few") {
                 reported
@@ -118,7 +118,7 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
             }
             add_child_result_rows(&mut table, &reported);
         }
-        run.place.remove_round(0)?;
+        run.work_dir.remove_round(0)?;
     }
     Ok(vec![table])
 }
@@ -127,9 +127,9 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
 /// when every batch needs its own write.
 fn raw_writes_per_s(run: &Run<'_>) -> Result<f64, Failed> {
     let rings = thread::available_parallelism()?.get();
-    run.place.settle()?;
+    run.work_dir.settle()?;
     let files = run.pick(RAW_IO_BASELINE_FILES, 8).div_ceil(rings);
-    Ok(run.ceiling.scattered(files, Shape { block: 12 << 10, depth: 128, rings })?)
+    Ok(run.raw_io.scattered(files, Shape { block: 12 << 10, depth: 128, rings })?)
 }
 
 /// Adds the values that a child process reported to their table rows. A value that was also

@@ -5,11 +5,11 @@
 //! | --- | --- |
 //! | `cli`, `args` | Command dispatch and flags |
 //! | `output_file` | Output files, and what they must not overwrite |
-//! | `place` | The working directory |
+//! | `work_dir` | The working directory |
 //! | `content` | Reproducible message contents |
 //! | `run` | Settings and rounds |
 //! | `phases`, `engine_adapter` | Engine workloads, and the engine interface that they drive |
-//! | `ceiling` | The raw I/O baseline |
+//! | `raw_io` | The raw I/O baseline |
 //! | `usage`, `machine` | Resource usage and the machine description |
 //! | `check`, `crash` | Data verification, also after a process is killed |
 //! | `stats`, `latency` | Medians, confidence intervals and histograms |
@@ -18,7 +18,6 @@
 //! | [`micro`] | The micro-benchmark harness |
 
 mod args;
-pub mod ceiling;
 mod check;
 mod cli;
 mod compare;
@@ -34,8 +33,8 @@ pub mod micro;
 mod output_file;
 pub mod outstanding;
 mod phases;
-pub mod place;
 mod progress;
+pub mod raw_io;
 mod report;
 mod results;
 mod run;
@@ -44,5 +43,6 @@ mod size;
 pub mod stats;
 mod units;
 mod usage;
+pub mod work_dir;
 
 pub use cli::main;

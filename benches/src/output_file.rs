@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use corelog_format::names::{self, DataDirEntry, PartitionDirEntry};
 use corelog_format::parse_file_name;
 
-use crate::place;
+use crate::work_dir;
 
 /// The extensions of result files, which may be overwritten. No file of the engine or the broker
 /// has one of them.
@@ -91,8 +91,8 @@ fn describe_enclosing_protected_dir(file: &Path, working_dir: Option<&Path>) -> 
     let replaces_data = file.exists() && !is_result || has_data_file_name(file);
     for dir in file.ancestors().skip(1) {
         let entry = file.strip_prefix(dir).ok()?.iter().next()?;
-        let kind = if place::is_name_used_by_benchmark(entry)
-            && (working_dir == Some(dir) || place::has_marker_file(dir))
+        let kind = if work_dir::is_name_used_by_benchmark(entry)
+            && (working_dir == Some(dir) || work_dir::has_marker_file(dir))
         {
             "benchmark"
         } else if (replaces_data || is_engine_dir(entry)) && is_data_dir(dir) {

@@ -133,13 +133,16 @@ pub(crate) struct PhaseRound {
 }
 
 /// The result of a raw I/O baseline that syncs as often per byte as the engine did. The sync counts
-/// exclude the final sync. The `ceiling_` fields describe the baseline.
+/// exclude the final sync. The `raw_io_` fields describe the baseline.
 #[derive(Debug, Clone, Copy, serde::Serialize)]
 pub(crate) struct SameSyncRateBaseline {
     /// The baseline's throughput, including the final sync.
-    pub(crate) ceiling_mb_per_s: f64,
-    pub(crate) ceiling_syncs: u64,
-    pub(crate) ceiling_bytes: u64,
+    #[serde(rename = "ceiling_mb_per_s")]
+    pub(crate) raw_io_mb_per_s: f64,
+    #[serde(rename = "ceiling_syncs")]
+    pub(crate) raw_io_syncs: u64,
+    #[serde(rename = "ceiling_bytes")]
+    pub(crate) raw_io_bytes: u64,
     /// The engine's number of syncs, or `None` if it synced every write.
     pub(crate) engine_syncs: Option<u64>,
     pub(crate) engine_bytes: u64,
@@ -152,7 +155,8 @@ pub(crate) struct SameSyncRateBaseline {
 #[derive(Debug, serde::Serialize)]
 pub(crate) struct ThroughputWithFinalSync {
     pub(crate) mb_per_s: f64,
-    pub(crate) ceiling_mb_per_s: f64,
+    #[serde(rename = "ceiling_mb_per_s")]
+    pub(crate) raw_io_mb_per_s: f64,
     pub(crate) ratio: f64,
     pub(crate) ratio_interval_95: Option<(f64, f64)>,
 }
@@ -193,7 +197,7 @@ impl Phase {
             pairs.map(|(own, raw)| (own, raw, own / raw)).collect();
         Some(ThroughputWithFinalSync {
             mb_per_s: median(&own)?,
-            ceiling_mb_per_s: median(&raw)?,
+            raw_io_mb_per_s: median(&raw)?,
             ratio: median(&ratios)?,
             ratio_interval_95: median_interval(&ratios),
         })
@@ -202,11 +206,11 @@ impl Phase {
     /// Combines the rounds' `SameSyncRateBaseline` results into their median rate and total counts.
     pub(crate) fn same_sync_rate_baseline(&self) -> Option<SameSyncRateBaseline> {
         let rounds = || self.rounds.iter().filter_map(|round| round.same_sync_rate_baseline);
-        let rates: Vec<_> = rounds().map(|round| round.ceiling_mb_per_s).collect();
+        let rates: Vec<_> = rounds().map(|round| round.raw_io_mb_per_s).collect();
         Some(SameSyncRateBaseline {
-            ceiling_mb_per_s: median(&rates)?,
-            ceiling_syncs: rounds().map(|round| round.ceiling_syncs).sum(),
-            ceiling_bytes: rounds().map(|round| round.ceiling_bytes).sum(),
+            raw_io_mb_per_s: median(&rates)?,
+            raw_io_syncs: rounds().map(|round| round.raw_io_syncs).sum(),
+            raw_io_bytes: rounds().map(|round| round.raw_io_bytes).sum(),
             engine_syncs: rounds().map(|round| round.engine_syncs).sum(),
             engine_bytes: rounds().map(|round| round.engine_bytes).sum(),
             capped: rounds().any(|round| round.capped),
@@ -219,7 +223,7 @@ impl Phase {
         let ratio = |round: &PhaseRound| {
             Some(
                 round.synced_engine_and_baseline_mb_per_s?.0
-                    / round.same_sync_rate_baseline?.ceiling_mb_per_s,
+                    / round.same_sync_rate_baseline?.raw_io_mb_per_s,
             )
         };
         median_interval(&self.rounds.iter().filter_map(ratio).collect::<Vec<_>>())

@@ -7,11 +7,11 @@ use std::path::Path;
 use corelog_format::BuildError;
 use rustix::io::Errno;
 
-use crate::ceiling::{CeilingError, Step};
 use crate::check::Mismatch;
 use crate::engine_adapter::EngineError;
 use crate::interrupt::Interrupted;
-use crate::place::PlaceError;
+use crate::raw_io::{RawIoError, Step};
+use crate::work_dir::WorkDirError;
 
 /// The reason why a run could not be finished.
 #[derive(Debug, thiserror::Error)]
@@ -28,10 +28,10 @@ pub(crate) enum RunError {
     RateTooLow { interval_s: f64, flags_to_lower: &'static str },
     /// The working directory could not be used.
     #[error("{0}")]
-    WorkDir(PlaceError),
+    WorkDir(WorkDirError),
     /// The raw I/O baseline failed or was interrupted.
     #[error("raw I/O baseline: {0}{advice}", advice = resource_limit_advice(.0))]
-    Baseline(CeilingError),
+    Baseline(RawIoError),
     /// An engine operation was rejected or failed.
     // thiserror returns a field named `source` from `Error::source`, unless it is spelled
     // `r#source`. The message already includes the cause, so it must not be reported twice.
@@ -93,14 +93,14 @@ impl From<BuildError> for RunError {
     }
 }
 
-impl From<PlaceError> for RunError {
-    fn from(error: PlaceError) -> RunError {
+impl From<WorkDirError> for RunError {
+    fn from(error: WorkDirError) -> RunError {
         RunError::WorkDir(error)
     }
 }
 
-impl From<CeilingError> for RunError {
-    fn from(error: CeilingError) -> RunError {
+impl From<RawIoError> for RunError {
+    fn from(error: RawIoError) -> RunError {
         RunError::Baseline(error)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use crate::ceiling::BLOCK_BYTES;
+use crate::raw_io::BLOCK_BYTES;
 use crate::size::{Size, format_block_size};
 
 /// A block size that O_DIRECT accepts. As in all other size flags, K, M and G are powers of 1000,

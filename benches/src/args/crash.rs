@@ -10,9 +10,9 @@ use super::journal::JournalArgs;
 use super::run::{default_shards, sizes_within_batch_limit};
 use super::topic_storage::TopicStorageArgs;
 use super::units::RangeArg;
-use crate::ceiling::Shape;
 use crate::engine_adapter::Ack;
 use crate::phases::schedule::ArrivalDistribution;
+use crate::raw_io::Shape;
 use crate::run::Settings;
 use crate::run::preset::Preset;
 

@@ -6,8 +6,8 @@
 use corelog_cli::ignored_options::{GivenOptions, Rule};
 
 use super::{MicroBenchCompareArgs, RawIoBaselineArgs, RunArgs, VerifyArgs};
-use crate::ceiling::sweep::measurement_bytes;
 use crate::engine_adapter::Ack;
+use crate::raw_io::sweep::measurement_bytes;
 use crate::run::Settings;
 use crate::run::preset::RoundStep;
 

@@ -54,8 +54,8 @@ pub(crate) enum Command {
     #[command(after_help = help::RUN_EXAMPLES, mut_args = help::limit_short_help_to(help::RUN_SHORT_HELP_OPTIONS))]
     Run(Box<RunArgs>),
     /// Measure the raw I/O baseline: throughput by block size and queue depth, and synced writes
-    #[command(after_help = help::RAW_IO_BASELINE_EXAMPLES)]
-    Ceiling(RawIoBaselineArgs),
+    #[command(name = "ceiling", after_help = help::RAW_IO_BASELINE_EXAMPLES)]
+    RawIo(RawIoBaselineArgs),
     /// Repeatedly kill a writer and verify that every acknowledged append survives
     ///
     /// Exit status: 0 success, 1 missing or different data, 2 usage or I/O error, 130 interrupted.

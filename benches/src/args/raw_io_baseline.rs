@@ -4,7 +4,7 @@ use clap::Args;
 
 use super::units::DurationArg;
 use super::{BlockSize, WorkDirArgs};
-use crate::ceiling::{Layout, Many, Method, Shape};
+use crate::raw_io::{Layout, Many, Method, Shape};
 use crate::size::Size;
 
 #[derive(Debug, Clone, Args)]
@@ -109,7 +109,7 @@ mod tests {
     fn lists_may_have_spaces_around_their_commas() {
         let parse = |flag, list| {
             let cli = Cli::try_parse_from(["corelog-bench", "ceiling", flag, list]).ok()?;
-            let Command::Ceiling(args) = cli.command else { return None };
+            let Command::RawIo(args) = cli.command else { return None };
             Some((args.blocks, args.depths, args.synced_blocks, args.synced_depths))
         };
         for (flag, spaced, plain) in [
@@ -127,7 +127,7 @@ mod tests {
     fn every_block_size_is_combined_with_every_queue_depth() {
         let words = ["corelog-bench", "ceiling", "--blocks", "4KiB,1MiB", "--depths", "1,8"];
         let cli = Cli::try_parse_from(words).unwrap();
-        let Command::Ceiling(args) = cli.command else { unreachable!("ceiling was asked for") };
+        let Command::RawIo(args) = cli.command else { unreachable!("ceiling was asked for") };
         args.validate().unwrap();
         let shapes: Vec<_> = args
             .block_and_depth_combinations()

@@ -12,10 +12,10 @@ use super::journal::JournalArgs;
 use super::topic_storage::TopicStorageArgs;
 use super::units::{DurationArg, RangeArg};
 use super::{BlockSize, OutputArgs, Percentiles, WorkDirArgs};
-use crate::ceiling::Shape;
 use crate::content::Sizes;
 use crate::engine_adapter::Ack;
 use crate::phases::schedule::ArrivalDistribution;
+use crate::raw_io::Shape;
 use crate::report::Detail;
 use crate::run::preset::{Preset, RoundStep};
 use crate::run::{Rate, Settings};
@@ -169,13 +169,13 @@ pub(crate) struct RunArgs {
     pub(crate) durable_time: Option<DurationArg>,
 
     /// Request size of the raw I/O baseline, a multiple of 4KiB; 4k and 1m are read as in fio
-    #[arg(long, value_name = "SIZE", default_value = "1MiB")]
-    pub(crate) ceiling_block: BlockSize,
+    #[arg(long = "ceiling-block", value_name = "SIZE", default_value = "1MiB")]
+    pub(crate) raw_io_block: BlockSize,
 
     /// Requests in flight per ring for the raw I/O baseline
-    #[arg(long, value_name = "N", default_value_t = 4,
+    #[arg(long = "ceiling-depth", value_name = "N", default_value_t = 4,
           value_parser = clap::value_parser!(u16).range(1..=1024))]
-    pub(crate) ceiling_depth: u16,
+    pub(crate) raw_io_depth: u16,
 
     /// Seed for message contents
     #[arg(long, value_name = "N", default_value_t = 1)]
@@ -278,8 +278,8 @@ impl RunArgs {
             durable_phase_producers: self.durable_producers,
             durable_phase_time: self.durable_time.map(|time| time.0),
             baseline_shape: Shape {
-                block: self.ceiling_block.bytes,
-                depth: usize::from(self.ceiling_depth),
+                block: self.raw_io_block.bytes,
+                depth: usize::from(self.raw_io_depth),
                 rings: usize::from(shards),
             },
             seed: self.seed,

@@ -19,9 +19,9 @@ use crate::compare::{self, FailIfResult, ResultSet};
 use crate::doctor;
 use crate::interrupt::Interrupt;
 use crate::output_file;
-use crate::place::Place;
 use crate::report::{Detail, html, with_phase_summaries};
 use crate::run_error::RunError;
+use crate::work_dir::WorkDir;
 
 /// The exit status when a `--fail-if` condition holds, `corelog-bench moved` finds a regression in
 /// the microbenchmarks, or `corelog-bench doctor` finds the machine unsuitable.
@@ -142,7 +142,7 @@ pub(crate) fn run_doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> 
         );
     }
     let interrupt = Interrupt::on_signals()?;
-    let work_dir = Place::create_in(&args.dir, false)?;
+    let work_dir = WorkDir::create_in(&args.dir, false)?;
     work_dir.earlier_run_notices().iter().for_each(print_notice_unwrapped);
     let progress = corelog_cli::progress::ProgressLine::start("doctor");
     let diagnosis = doctor::diagnose_machine(&args.dir, &work_dir, &interrupt);

@@ -21,7 +21,6 @@ use crate::args::{
     BlockSize, Cli, Command, CrashArgs, ExplicitOptions, OutputArgs, Percentiles,
     RawIoBaselineArgs, RunArgs, VerifyArgs, WorkDirArgs, parse_with_fio_hints,
 };
-use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
 use crate::cli::line_wrap::{NARROW, table_width};
 use crate::cli::outputs::{
     OutputDestinations, print_notice, print_notice_unwrapped, print_warnings, print_within,
@@ -32,8 +31,8 @@ use crate::engine_adapter::engine::CorelogOpener;
 use crate::interrupt::{Interrupt, ShutdownWatchdogGuard};
 use crate::live_throughput::LiveCounters;
 use crate::machine::{BackgroundCpuLoad, Machine, Mount};
-use crate::place::{Place, PlaceError};
 use crate::progress::Progress;
+use crate::raw_io::{RawIo, RawIoError, Step, sweep};
 use crate::report::{Detail, Report, end_reason_name, warnings};
 use crate::run::kept_rounds::{KeptRoundRecord, VerifyResults};
 use crate::run::preset::Preset;
@@ -41,6 +40,7 @@ use crate::run::series::SeriesRow;
 use crate::run::{self, RunEndReason, StepStart};
 use crate::run_error::RunError;
 use crate::usage;
+use crate::work_dir::{WorkDir, WorkDirError};
 
 /// The data read back differs from the data that was sent.
 const EXIT_DATA_MISMATCH: u8 = 1;
@@ -64,7 +64,7 @@ pub fn main() -> ExitCode {
             Preset::Scale => run_benchmark_series::<run::scale::ShardCountResult>(&args, &given),
             _ => run_engine_benchmark(&args, &given),
         },
-        Command::Ceiling(args) => measure_baseline(&args, &given),
+        Command::RawIo(args) => measure_baseline(&args, &given),
         Command::Crash(args) => run_crash_test(&args, &given),
         Command::Verify(args) => verify_data_of_earlier_run(&args, &given),
         Command::AppendUntilKilled(args) => {
@@ -88,7 +88,7 @@ pub fn main() -> ExitCode {
 }
 
 fn exit_code(error: &(dyn Error + 'static)) -> u8 {
-    let is_interrupted = |error: &CeilingError| error.step == Step::Interrupted;
+    let is_interrupted = |error: &RawIoError| error.step == Step::Interrupted;
     match error.downcast_ref::<RunError>() {
         Some(RunError::Mismatch(_)) => EXIT_DATA_MISMATCH,
         Some(error) if error.is_interrupt() => EXIT_INTERRUPTED,
@@ -103,7 +103,7 @@ fn run_engine_benchmark(
 ) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let mut settings = args.settings(cpus)?;
-    warn_about_block_sizes(&args.work_dir, [&args.ceiling_block]);
+    warn_about_block_sizes(&args.work_dir, [&args.raw_io_block]);
     let interrupt = Interrupt::on_signals()?;
     let outputs = OutputDestinations::try_from_args(&args.work_dir, &args.output)?;
     let quiet = outputs.is_quiet();
@@ -162,7 +162,7 @@ fn run_benchmark_series<R: SeriesRow>(
     }
     let mut grid =
         R::settings_of_all_runs(args, thread::available_parallelism().map_or(1, usize::from))?;
-    warn_about_block_sizes(&args.work_dir, [&args.ceiling_block]);
+    warn_about_block_sizes(&args.work_dir, [&args.raw_io_block]);
     let interrupt = Interrupt::on_signals()?;
     let outputs = OutputDestinations::try_from_args(&args.work_dir, &args.output)?;
     let quiet = outputs.is_quiet();
@@ -242,8 +242,8 @@ fn report_rounds_without_appends(outcome: &run::RunResults) {
 
 /// Acquires the working directory, reports the files of earlier runs, and warns if it is not on a
 /// disk.
-fn acquire_work_dir(args: &WorkDirArgs) -> Result<Place, PlaceError> {
-    let work_dir = Place::take(args.dir.as_deref(), args.keep)?;
+fn acquire_work_dir(args: &WorkDirArgs) -> Result<WorkDir, WorkDirError> {
+    let work_dir = WorkDir::take(args.dir.as_deref(), args.keep)?;
     work_dir.earlier_run_notices().iter().filter(|_| !args.quiet).for_each(print_notice_unwrapped);
     warn_unless_quiet(
         args,
@@ -321,21 +321,21 @@ fn verify_data_of_earlier_run(
 ) -> Result<ExitCode, Box<dyn Error>> {
     let interrupt = Interrupt::on_signals()?;
     let VerifyArgs { dir, quiet, json, .. } = args.clone();
-    let place = WorkDirArgs { dir: Some(dir), keep: true, quiet, json };
-    let outputs = OutputDestinations::try_from_args(&place, &OutputArgs::default())?;
-    let place = Place::revisit(&args.dir)?;
-    let kept = KeptRoundRecord::load_all(&place)?;
+    let work_dir = WorkDirArgs { dir: Some(dir), keep: true, quiet, json };
+    let outputs = OutputDestinations::try_from_args(&work_dir, &OutputArgs::default())?;
+    let work_dir = WorkDir::revisit(&args.dir)?;
+    let kept = KeptRoundRecord::load_all(&work_dir)?;
     let Some(last) = kept.last() else {
         return Err(format!(
             "{} contains no complete round of appends; pass the --dir of `crash --keep`, or of \
              `run --keep` with a preset other than fsync",
-            place.path().display()
+            work_dir.path().display()
         )
         .into());
     };
     print_warnings(given.verify_warnings(args, last.sent.partition_count()));
     let next = last.round.saturating_add(1);
-    if place.round_dir(next).exists() {
+    if work_dir.round_dir(next).exists() {
         print_warnings([format!("round {next} is incomplete and cannot be verified")]);
     }
     let quiet = outputs.is_quiet();
@@ -345,7 +345,7 @@ fn verify_data_of_earlier_run(
     let mut checked = VerifyResults::empty();
     for (number, round) in (0..).zip(kept) {
         progress.begin_item(number);
-        let stats = round.verify_kept_files(&place, args.readers, &interrupt, &live)?;
+        let stats = round.verify_kept_files(&work_dir, args.readers, &interrupt, &live)?;
         if interrupt.is_raised() {
             checked.end_reason = RunEndReason::Interrupted;
             break;
@@ -373,11 +373,11 @@ fn measure_baseline(
     work_dir.need_space(sweep::disk_bytes_needed(args), Some("--total"))?;
     let machine = Machine::detect(work_dir.path());
     let live = LiveCounters::default();
-    let ceiling = Ceiling::new(work_dir.ceiling_dir()?, interrupt).with_live_counters(&live);
+    let raw_io = RawIo::new(work_dir.raw_io_dir()?, interrupt).with_live_counters(&live);
     let quiet = outputs.is_quiet();
     let progress =
         Progress::new("round", args.rounds, args.work_dir.quiet).with_throughput_display(&live);
-    let measured = sweep::measure(&ceiling, args, &mut |number| progress.begin_item(number));
+    let measured = sweep::measure(&raw_io, args, &mut |number| progress.begin_item(number));
     drop(progress);
     let sweep = measured?;
     match sweep.is_empty() {
@@ -415,7 +415,7 @@ fn print_notice_on_slow_shutdown(interrupt: &Interrupt) -> ShutdownWatchdogGuard
 /// Returns `result` unchanged. After a data mismatch, keeps the files for inspection.
 fn keep_files_on_mismatch<T>(
     result: Result<T, RunError>,
-    work_dir: &mut Place,
+    work_dir: &mut WorkDir,
 ) -> Result<T, RunError> {
     if let Err(RunError::Mismatch(_)) = result {
         work_dir.keep_evidence();
@@ -424,7 +424,7 @@ fn keep_files_on_mismatch<T>(
     result
 }
 
-fn report_kept_files(work_dir: &Place) {
+fn report_kept_files(work_dir: &WorkDir) {
     if work_dir.keeps() {
         print_notice_unwrapped(format_args!("files kept in {}", work_dir.path().display()));
     }

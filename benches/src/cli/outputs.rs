@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn invalid_output_paths_are_rejected_before_the_run() {
-        let dir = crate::place::tests::test_dir("outputs");
+        let dir = crate::work_dir::tests::test_dir("outputs");
         let path = |name: &str| Some(dir.path().join(name));
         let with = |csv, html| OutputArgs { csv, html, ..OutputArgs::default() };
         let check = |json, others: &OutputArgs| {
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn only_results_with_the_current_schema_are_accepted() {
-        let dir = crate::place::tests::test_dir("outputs-read");
+        let dir = crate::work_dir::tests::test_dir("outputs-read");
         let path = dir.path().join("result");
         for (text, word) in [
             ("{", "not valid JSON"),

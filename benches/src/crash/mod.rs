@@ -25,10 +25,10 @@ use crate::latency::Latency;
 use crate::live_throughput::LiveCounters;
 use crate::phases::RoundContext;
 use crate::phases::plan::SentBatchCounts;
-use crate::place::Place;
 use crate::run::kept_rounds::KeptRoundRecord;
 use crate::run::{RunEndReason, Settings};
 use crate::run_error::RunError;
+use crate::work_dir::WorkDir;
 
 pub(crate) use self::child::{ChildArgs, append_until_killed};
 pub(crate) use self::verification::verify_recovered_data;
@@ -60,7 +60,7 @@ pub(crate) fn run_kill_and_verify_cycles(
     settings: &Settings,
     processes: u32,
     batches: u64,
-    work_dir: &Place,
+    work_dir: &WorkDir,
     interrupt: &Interrupt,
     on_process: &mut dyn FnMut(u32),
 ) -> Result<CrashTestResults, RunError> {

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use corelog::machine::{Runtime, SyncMethod};
 
-use crate::ceiling::{Ceiling, CeilingError, Step};
 use crate::content::{BatchId, Content, Outbox};
 use crate::engine_adapter::engine::CorelogOpener;
 use crate::engine_adapter::{
@@ -15,8 +14,9 @@ use crate::interrupt::Interrupt;
 use crate::latency::Latency;
 use crate::micro::{self, OneShard};
 use crate::outstanding::Outstanding;
-use crate::place::Place;
+use crate::raw_io::{RawIo, RawIoError, Step};
 use crate::run_error::user_message;
+use crate::work_dir::WorkDir;
 
 /// The number of raw synced writes per sync method. The engine test makes up to four times as many
 /// durable appends.
@@ -55,7 +55,7 @@ pub(super) enum RawIoResult {
 impl DiskProbeResults {
     /// Tests the disk of `work_dir`. Skips the engine if raw I/O already failed, because it would
     /// only repeat that error.
-    pub(super) fn run(work_dir: &Place, interrupt: &Interrupt) -> DiskProbeResults {
+    pub(super) fn run(work_dir: &WorkDir, interrupt: &Interrupt) -> DiskProbeResults {
         let raw_io = match try_raw_io(work_dir, interrupt) {
             Ok(works) => works,
             Err(error) if error.is_direct_io_unsupported() => {
@@ -102,18 +102,18 @@ impl DiskProbeResults {
     }
 }
 
-fn try_raw_io(work_dir: &Place, interrupt: &Interrupt) -> Result<RawIoResult, CeilingError> {
-    use crate::ceiling::Shape;
-    let failed = |error: crate::place::PlaceError| CeilingError {
+fn try_raw_io(work_dir: &WorkDir, interrupt: &Interrupt) -> Result<RawIoResult, RawIoError> {
+    use crate::raw_io::Shape;
+    let failed = |error: crate::work_dir::WorkDirError| RawIoError {
         step: Step::OpenDirect,
         path: work_dir.path().to_owned(),
         source: std::io::Error::other(error.to_string()),
     };
-    let ceiling = Ceiling::new(work_dir.ceiling_dir().map_err(failed)?, interrupt.clone());
-    let synced = ceiling.synced_once(SYNCED_WRITES_PER_METHOD, TIME_LIMIT)?;
+    let raw_io = RawIo::new(work_dir.raw_io_dir().map_err(failed)?, interrupt.clone());
+    let synced = raw_io.synced_once(SYNCED_WRITES_PER_METHOD, TIME_LIMIT)?;
     let shape = Shape { block: 1 << 20, depth: 4, rings: 1 };
-    let granted = ceiling.write_once(4 << 20, shape)?.granted;
-    ceiling.remove_files(1)?;
+    let granted = raw_io.write_once(4 << 20, shape)?.granted;
+    raw_io.remove_files(1)?;
     let synced_p50_us = synced.best().1.percentile_us(50.0);
     Ok(RawIoResult::Works {
         synced_write_p50_us: synced_p50_us,
@@ -122,7 +122,7 @@ fn try_raw_io(work_dir: &Place, interrupt: &Interrupt) -> Result<RawIoResult, Ce
 }
 
 fn try_append_and_read_back(
-    work_dir: &Place,
+    work_dir: &WorkDir,
     number: u32,
     runtime: Runtime,
     interrupt: &Interrupt,

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 
 use crate::interrupt::Interrupt;
 use crate::machine::{BackgroundCpuLoad, Machine};
-use crate::place::Place;
 use crate::report::SCHEMA_VERSION;
+use crate::work_dir::WorkDir;
 
 use checks::run_checks;
 use disk_probe::DiskProbeResults;
@@ -73,7 +73,7 @@ pub(crate) struct Diagnosis {
 
 /// Examines the machine, and tests the disk of `dir` in `work_dir`, a temporary directory inside
 /// it.
-pub(crate) fn diagnose_machine(dir: &Path, work_dir: &Place, interrupt: &Interrupt) -> Diagnosis {
+pub(crate) fn diagnose_machine(dir: &Path, work_dir: &WorkDir, interrupt: &Interrupt) -> Diagnosis {
     let machine = Machine {
         background_load: BackgroundCpuLoad::sample(),
         ..Machine::detect(work_dir.path())

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::disk_probe::RawIoResult;
 use super::*;
-use crate::ceiling::UringCapabilities;
 use crate::machine::{
     Cgroup, Cpu, Device, DirectIoAlignment, DiskSpace, Limit, Memory, Mount, UringSupport,
 };
+use crate::raw_io::UringCapabilities;
 
 /// Returns the facts of a machine that passes every check.
 fn suitable_machine() -> SystemFacts {
@@ -284,10 +284,10 @@ fn the_text_and_json_diagnoses_agree() {
 /// tests anyway.
 #[test]
 fn the_build_directory_passes_doctor_and_no_files_are_left_behind() {
-    let dir = crate::place::tests::test_dir("doctor");
+    let dir = crate::work_dir::tests::test_dir("doctor");
     let names = || std::fs::read_dir(dir.path()).unwrap().count();
     let before = names();
-    let own = Place::create_in(dir.path(), false).unwrap();
+    let own = WorkDir::create_in(dir.path(), false).unwrap();
     let diagnosis = diagnose_machine(dir.path(), &own, &Interrupt::default());
     drop(own);
     let runtimes = ["runtime ring", "runtime glommio"];

@@ -295,8 +295,8 @@ mod tests {
     use super::*;
     use crate::content::{BatchId, Content, Outbox};
     use crate::outstanding::Outstanding;
-    use crate::place::tests::test_dir;
     use crate::run::Settings;
+    use crate::work_dir::tests::test_dir;
 
     #[test]
     fn an_interrupt_stops_the_creation_of_partitions() {

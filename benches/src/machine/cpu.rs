@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn cpu_settings_are_read_from_sysfs_and_missing_ones_are_unknown() {
-        let dir = crate::place::tests::test_dir("machine-cpu");
+        let dir = crate::work_dir::tests::test_dir("machine-cpu");
         let system = dir.path().join("ceiling");
         assert_eq!(Cpu::from_sysfs(&system), Cpu::default());
         for (file, text) in [

@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn device_properties_are_read_from_sysfs() {
-        let dir = crate::place::tests::test_dir("machine-device");
+        let dir = crate::work_dir::tests::test_dir("machine-device");
         let disk = dir.path().join("nvme9n1");
         for (file, text) in [
             ("device/model", "Disk of tests   \n"),

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use serde_json::{Map, Value, json};
 
-use crate::ceiling::{UringCapabilities, uring_capabilities};
+use crate::raw_io::{UringCapabilities, uring_capabilities};
 
 pub(crate) use corelog::machine::Cgroup;
 pub(crate) use cpu::{Cpu, Memory};
@@ -186,7 +186,7 @@ mod tests {
             }
         }
         let unknown = Machine::default().to_json();
-        let dir = crate::place::tests::test_dir("machine");
+        let dir = crate::work_dir::tests::test_dir("machine");
         let known = Machine::detect(dir.path()).to_json();
         let (mut of_unknown, mut of_known) = (Vec::new(), Vec::new());
         collect_key_paths("", &unknown, &mut of_unknown);

@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn whether_ext4_has_a_journal_is_read_from_sysfs() {
-        let temp_dir = crate::place::tests::test_dir("machine-journal");
+        let temp_dir = crate::work_dir::tests::test_dir("machine-journal");
         let (dir, sys) = (temp_dir.path(), temp_dir.path().join("sys"));
         for folder in ["dev/block", "fs/ext4/sda2"] {
             fs::create_dir_all(sys.join(folder)).unwrap();

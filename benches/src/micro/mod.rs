@@ -43,13 +43,13 @@ use bytes::Bytes;
 use corelog_format::BuildError;
 use serde_json::json;
 
-use crate::ceiling::Ceiling;
 use crate::content::{BatchId, Content, Outbox};
 use crate::interrupt::Interrupt;
 use crate::machine::Machine;
 use crate::output_file;
-use crate::place::{Place, PlaceError};
 use crate::progress::Progress;
+use crate::raw_io::RawIo;
+use crate::work_dir::{WorkDir, WorkDirError};
 
 pub use crate::size::journal_bytes;
 pub use crate::usage::{JournalUse, STEADY_LAPS};
@@ -69,9 +69,9 @@ pub struct Run<'a> {
     /// The flags that all benchmarks have.
     pub options: &'a Options,
     /// The working directory.
-    pub place: Place,
+    pub work_dir: WorkDir,
     /// The raw I/O baseline, which uses the same working directory.
-    pub ceiling: Ceiling,
+    pub raw_io: RawIo,
     /// Raised by Ctrl-C.
     pub interrupt: Interrupt,
     benchmark_name: &'static str,
@@ -115,11 +115,11 @@ fn run_and_report_benchmark<O: HasOptions>(
     let dir = Some(options.dir.as_deref().unwrap_or(default_dir));
     output_file::check_output_paths(options.json.as_deref().as_slice(), &[], dir)?;
     let interrupt = Interrupt::on_signals()?;
-    let work_dir = Place::take(dir, false)?;
+    let work_dir = WorkDir::take(dir, false)?;
     work_dir.earlier_run_notices().iter().for_each(|notice| eprintln!("{name}: {notice}"));
     let machine = Machine::detect(work_dir.path());
-    let ceiling = Ceiling::new(work_dir.ceiling_dir()?, interrupt.clone());
-    let run = Run { options, place: work_dir, ceiling, interrupt, benchmark_name: name };
+    let raw_io = RawIo::new(work_dir.raw_io_dir()?, interrupt.clone());
+    let run = Run { options, work_dir: work_dir, raw_io, interrupt, benchmark_name: name };
     let tables = bench(&run, all_options)?;
     print_report(&mut io::stdout().lock(), &run, &machine, &tables)?;
     if let Some(path) = &options.json {
@@ -178,17 +178,17 @@ impl Run<'_> {
     pub fn pair<C, E>(
         &self,
         round: u32,
-        ceiling: impl FnOnce() -> Result<C, Failed>,
+        raw_io: impl FnOnce() -> Result<C, Failed>,
         engine: impl FnOnce() -> Result<E, Failed>,
     ) -> Result<(C, E), Failed> {
-        crate::ceiling::paired_runs::run_baseline_and_engine(&self.place, round, ceiling, engine)
+        crate::raw_io::paired_runs::run_baseline_and_engine(&self.work_dir, round, raw_io, engine)
     }
 
     /// Returns the path of data directory `number`, after removing any previous contents.
-    pub fn fresh_dir(&self, number: u32) -> Result<PathBuf, PlaceError> {
-        let path = self.place.round_dir(number);
+    pub fn fresh_dir(&self, number: u32) -> Result<PathBuf, WorkDirError> {
+        let path = self.work_dir.round_dir(number);
         if path.exists() {
-            self.place.remove_round(number)?;
+            self.work_dir.remove_round(number)?;
         }
         Ok(path)
     }

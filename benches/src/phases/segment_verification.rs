@@ -17,9 +17,9 @@ use rustix::fs::{Advice, Mode, OFlags, fadvise, open};
 
 use super::RoundContext;
 use super::phase_stats::{PhaseStats, TimedOperation};
-use crate::ceiling::{BufferSlots, Ring};
 use crate::check::{BatchLocation, Mismatch, MismatchKind, PartitionChecker};
 use crate::phases::plan::SentBatchCounts;
+use crate::raw_io::{BufferSlots, Ring};
 use crate::run_error::RunError;
 
 /// The size of one read.

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::percentile_curve::{percentile_and_latency_us_points, percentiles_json};
 use super::{Report, SCHEMA_VERSION, with_phase_summaries};
-use crate::ceiling::sweep::kernel_features_json;
+use crate::raw_io::sweep::kernel_features_json;
 use crate::results::{Pacing, Phase, PhaseRound, THROUGHPUT_SAMPLE_INTERVAL, ThroughputSeries};
 use crate::run::RunEndReason;
 use crate::stats::{mb_per_s, median};
@@ -208,7 +208,7 @@ fn round_json(round: &PhaseRound) -> Value {
         "matched": round.workload_matched_baseline_mb_per_s,
         "with_sync_mb_per_s": round.synced_engine_and_baseline_mb_per_s.map(|(engine, _)| engine),
         "ceiling_with_sync_mb_per_s": round.synced_engine_and_baseline_mb_per_s.map(|(_, raw)| raw),
-        "ceiling_equal_syncs_mb_per_s": round.same_sync_rate_baseline.map(|raw| raw.ceiling_mb_per_s),
+        "ceiling_equal_syncs_mb_per_s": round.same_sync_rate_baseline.map(|raw| raw.raw_io_mb_per_s),
         "series": throughput_series_json(&round.throughput_series, round.elapsed),
     })
 }

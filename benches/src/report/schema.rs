@@ -10,7 +10,7 @@ const RUN_SCHEMA: &str = include_str!("../../schema/run-1.json");
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum JsonOutputKind {
     Run,
-    Ceiling,
+    RawIo,
     Compare,
     Crash,
     Doctor,
@@ -24,7 +24,7 @@ impl JsonOutputKind {
     pub(crate) fn schema(self) -> Value {
         let own = match self {
             JsonOutputKind::Run => RUN_SCHEMA,
-            JsonOutputKind::Ceiling => include_str!("../../schema/ceiling-1.json"),
+            JsonOutputKind::RawIo => include_str!("../../schema/ceiling-1.json"),
             JsonOutputKind::Compare => include_str!("../../schema/compare-1.json"),
             JsonOutputKind::Crash => include_str!("../../schema/crash-1.json"),
             JsonOutputKind::Doctor => include_str!("../../schema/doctor-1.json"),
@@ -117,7 +117,7 @@ mod tests {
         let cli = Cli::try_parse_from(command_line.split_whitespace()).unwrap();
         let Command::Run(args) = cli.command else { panic!("{command_line}") };
         let settings = args.settings(2).unwrap();
-        let work_dir = crate::place::tests::test_dir("schema-run");
+        let work_dir = crate::work_dir::tests::test_dir("schema-run");
         let machine = Machine::detect(work_dir.path());
         let interrupt = Interrupt::default();
         let live = LiveCounters::default();

@@ -11,8 +11,8 @@ use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::ceiling::{Granted, Iops, Pages, Synced};
 use crate::latency::Latency;
+use crate::raw_io::{Granted, Iops, Pages, Synced};
 use crate::results::{Pacing, PhaseRound, SameSyncRateBaseline, ThroughputSeries};
 use crate::run::RunEndReason;
 use crate::stats::per_second::PerSecondLatencies;
@@ -622,9 +622,9 @@ fn reports_state_how_often_the_engine_and_the_baseline_synced() {
         let mut results = sample_results();
         for round in &mut results.phases[0].rounds {
             round.same_sync_rate_baseline = Some(SameSyncRateBaseline {
-                ceiling_mb_per_s: 500.0,
-                ceiling_syncs: syncs,
-                ceiling_bytes: 1_000_000_000,
+                raw_io_mb_per_s: 500.0,
+                raw_io_syncs: syncs,
+                raw_io_bytes: 1_000_000_000,
                 engine_syncs: Some(2 * syncs),
                 engine_bytes: 2_000_000_000,
                 capped: false,

@@ -9,8 +9,8 @@ use super::Report;
 use super::summary::{
     BaselineComparison, PhaseSummary, sync_counts_line, unsynced_rate_label_prefix,
 };
-use crate::ceiling::sweep::{describe_kernel_features, write_fio_huge_page_hint};
 use crate::latency::Latency;
+use crate::raw_io::sweep::{describe_kernel_features, write_fio_huge_page_hint};
 use crate::results::{Phase, PhaseMetric};
 use crate::size;
 use crate::units::{format_number, format_percent, format_quantity, format_time};

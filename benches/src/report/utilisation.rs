@@ -39,7 +39,7 @@ impl Report<'_> {
             (device.read_bytes + device.written_bytes) as f64 / 1e6 / wall / raw
         });
         let sustained = used.device.and_then(|device| {
-            let raw = phase.throughput_with_final_sync()?.ceiling_mb_per_s;
+            let raw = phase.throughput_with_final_sync()?.raw_io_mb_per_s;
             let seconds_with_sync = phase.rounds.iter().map(|round| {
                 Some(round.bytes as f64 / 1e6 / round.synced_engine_and_baseline_mb_per_s?.0)
             });

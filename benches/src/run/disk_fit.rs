@@ -7,11 +7,11 @@ use corelog_cli::units::HumanBytes;
 
 use super::Settings;
 use super::preset::RoundStep;
-use crate::ceiling::{Ceiling, CeilingError, Measured, Shape};
 use crate::interrupt::Interrupt;
 use crate::machine::Mount;
-use crate::place::Place;
+use crate::raw_io::{Measured, RawIo, RawIoError, Shape};
 use crate::run_error::RunError;
+use crate::work_dir::WorkDir;
 
 /// The time budget in seconds for the transfers of the required rounds, at raw disk speed. A
 /// default run should take about a minute, and the rest of that minute is left for other work.
@@ -38,7 +38,7 @@ struct DiskSpeed {
 /// note if it was reduced.
 pub(crate) fn shrink_run_to_fit_disk(
     settings: &mut Settings,
-    work_dir: &Place,
+    work_dir: &WorkDir,
     interrupt: &Interrupt,
 ) -> Result<Option<String>, RunError> {
     if settings.time_limit.is_none() || !settings.has_step(RoundStep::Append) {
@@ -51,7 +51,7 @@ pub(crate) fn shrink_run_to_fit_disk(
         // Too little space for a trial. The run itself will report how much space it needs.
         return Ok(None);
     }
-    let baseline = Ceiling::new(work_dir.ceiling_dir()?, interrupt.clone());
+    let baseline = RawIo::new(work_dir.raw_io_dir()?, interrupt.clone());
     let speed = match measure_speed(&baseline, free / 2).map_err(RunError::from) {
         Err(error) if error.is_interrupt() => return Ok(None),
         speed => speed?,
@@ -77,7 +77,7 @@ pub(crate) fn shrink_run_to_fit_disk(
 
 /// Returns the space that the run may fill. A file system in RAM can offer more than the machine or
 /// the container has.
-fn space_for_files(work_dir: &Place) -> Result<u64, RunError> {
+fn space_for_files(work_dir: &WorkDir) -> Result<u64, RunError> {
     let free = work_dir.available()?;
     Ok(match Mount::find_for_dir(work_dir.path()).and_then(|mount| mount.ram_backed_warning()) {
         Some(_) => free.min(Resources::detect().memory_bytes as u64 / MEMORY_PARTS_PER_FILE_PART),
@@ -86,7 +86,7 @@ fn space_for_files(work_dir: &Place) -> Result<u64, RunError> {
 }
 
 /// Estimates the disk's speed, with trial files of at most `bytes_max`.
-fn measure_speed(baseline: &Ceiling, bytes_max: u64) -> Result<DiskSpeed, CeilingError> {
+fn measure_speed(baseline: &RawIo, bytes_max: u64) -> Result<DiskSpeed, RawIoError> {
     let shape = Shape { block: 1 << 20, depth: 4, rings: 1 };
     let bytes_per_s = |trial: Measured| trial.bytes as f64 / trial.elapsed.as_secs_f64();
     let mut speed = DiskSpeed::default();
@@ -138,7 +138,7 @@ fn choose_round_bytes(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::place::tests::test_dir;
+    use crate::work_dir::tests::test_dir;
 
     #[test]
     fn a_slow_or_small_disk_gets_smaller_rounds() {

@@ -16,11 +16,11 @@ use crate::phases::RoundContext;
 use crate::phases::phase_stats::PhaseStats;
 use crate::phases::plan::SentBatchCounts;
 use crate::phases::segment_verification::{self, TopicToVerify, topic_dir};
-use crate::place::Place;
 use crate::report::{self, build_info_json, end_reason_name};
 use crate::run::RunEndReason;
 use crate::run_error::RunError;
 use crate::stats::mb_per_s;
+use crate::work_dir::WorkDir;
 
 /// The expected contents of one kept round's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,7 +37,7 @@ const RECORD_VERSION: u64 = 1;
 
 impl KeptRoundRecord {
     /// Writes the record and syncs it, because it must survive a power cut.
-    pub(crate) fn save(&self, work_dir: &Place) -> Result<(), RunError> {
+    pub(crate) fn save(&self, work_dir: &WorkDir) -> Result<(), RunError> {
         let path = work_dir.contents_dir()?.join(format!("round-{}.json", self.round));
         let failed = |source| file_error("writing", &path, source);
         fs::write(&path, format!("{:#}\n", self.to_json())).map_err(failed)?;
@@ -46,7 +46,7 @@ impl KeptRoundRecord {
     }
 
     /// Loads the records of all rounds that were kept in a directory, ordered by round.
-    pub(crate) fn load_all(work_dir: &Place) -> Result<Vec<KeptRoundRecord>, RunError> {
+    pub(crate) fn load_all(work_dir: &WorkDir) -> Result<Vec<KeptRoundRecord>, RunError> {
         let dir = work_dir.path().join("contents");
         let mut all = Vec::new();
         if !dir.exists() {
@@ -67,7 +67,7 @@ impl KeptRoundRecord {
     /// Reads the round's files with `readers` threads, and checks every byte.
     pub(crate) fn verify_kept_files(
         &self,
-        work_dir: &Place,
+        work_dir: &WorkDir,
         readers: u32,
         interrupt: &Interrupt,
         live: &LiveCounters,

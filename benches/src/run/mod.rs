@@ -21,15 +21,15 @@ pub(crate) use self::disk_fit::shrink_run_to_fit_disk;
 use self::preset::RoundStep;
 use self::round::RoundRunner;
 pub(crate) use self::settings::{Rate, Settings};
-use crate::ceiling::{Ceiling, Granted, Iops, Synced, WorkloadMatchedBaseline};
 use crate::content::Content;
 use crate::engine_adapter::EngineOpener;
 use crate::interrupt::Interrupt;
 use crate::live_throughput::LiveCounters;
 use crate::phases::plan::AppendPlan;
-use crate::place::Place;
+use crate::raw_io::{Granted, Iops, RawIo, Synced, WorkloadMatchedBaseline};
 use crate::results::Phase;
 use crate::run_error::RunError;
+use crate::work_dir::WorkDir;
 
 /// Part of the note that is reported when a round measured no appends.
 pub(crate) const NO_APPENDS_MEASURED_NOTE: &str = "no append was acknowledged after the warm-up";
@@ -112,7 +112,7 @@ pub(crate) struct StepStart<'a> {
 pub(crate) fn run<O: EngineOpener>(
     opener: &O,
     settings: &Settings,
-    work_dir: &Place,
+    work_dir: &WorkDir,
     interrupt: &Interrupt,
     live: &LiveCounters,
     on_step: &mut dyn FnMut(StepStart<'_>),
@@ -162,8 +162,7 @@ pub(crate) fn run<O: EngineOpener>(
         results.notes.push(note.to_owned());
     }
     let run_start = Instant::now();
-    let baseline =
-        Ceiling::new(work_dir.ceiling_dir()?, interrupt.clone()).with_live_counters(live);
+    let baseline = RawIo::new(work_dir.raw_io_dir()?, interrupt.clone()).with_live_counters(live);
     let runner = RoundRunner {
         opener,
         settings,
@@ -237,7 +236,7 @@ struct RoundSize {
 /// Decides how much data a round transfers. Fails if the disk has too little free space.
 fn choose_round_size(
     settings: &Settings,
-    work_dir: &Place,
+    work_dir: &WorkDir,
     content: &Content,
 ) -> Result<RoundSize, RunError> {
     let batch_bytes = content.batch_len_mean();

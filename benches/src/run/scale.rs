@@ -82,7 +82,7 @@ impl SeriesRow for ShardCountResult {
         let columns = |speed: &PhaseThroughput| {
             let per_shard = speed.mb_per_s / f64::from(self.shards);
             let [total, each, raw] =
-                [speed.mb_per_s, per_shard, speed.ceiling_mb_per_s].map(format_number);
+                [speed.mb_per_s, per_shard, speed.raw_io_mb_per_s].map(format_number);
             let (raw, share) = (format!("{raw:>10}"), format_percent(speed.share));
             format!("{total:>13}{each:>11}{} {share:>7}", only_in_full(detail, &raw))
         };

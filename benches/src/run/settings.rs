@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 use super::DURABLE_PHASE_PAYLOAD_BYTES;
 use super::preset::{Preset, RoundStep};
-use crate::ceiling::Shape;
 use crate::content::{Content, Sizes};
 use crate::engine_adapter::{Ack, EngineRequirements, JournalOptions, TopicStorageOptions};
 use crate::phases::schedule::ArrivalDistribution;
+use crate::raw_io::Shape;
 use crate::results::{Pacing, Phase, PhaseMetric};
 use crate::size;
 

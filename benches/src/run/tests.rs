@@ -11,14 +11,14 @@ use corelog::machine::Runtime;
 use corelog_format::{BATCH_HEADER_LEN, UnverifiedBatch, admit};
 
 use super::*;
-use crate::ceiling::Shape;
 use crate::check::MismatchKind;
 use crate::content::{BatchId, Sizes};
 use crate::engine_adapter::{
     BenchmarkTopic, Engine, EngineError, EngineRequirements, PolledRecords,
 };
-use crate::place::tests::test_dir;
+use crate::raw_io::Shape;
 use crate::results::PhaseMetric;
+use crate::work_dir::tests::test_dir;
 
 /// The fault that the in-memory engine injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -225,7 +225,7 @@ fn run_with_fault(name: &str, settings: &Settings, fault: Fault) -> Result<RunRe
         let each = if settings.catch_up_consumers > 0 { 3 } else { 2 };
         assert_eq!(opened, results.completed_rounds * each);
         let left: Vec<_> = work_dir
-            .ceiling_dir()
+            .raw_io_dir()
             .unwrap()
             .read_dir()
             .unwrap()
@@ -271,7 +271,7 @@ fn the_baseline_syncs_as_often_as_the_engine_did() {
         Settings { batch_sizes: Sizes::fixed(10, 1000), total_bytes: 100_000, ..small_settings() };
     let results = run_with_fault("run-equal-syncs", &large, Fault::None).unwrap();
     let equal = results.phase("append").unwrap().same_sync_rate_baseline().unwrap();
-    assert_eq!((equal.engine_syncs, equal.ceiling_syncs), (Some(10), 10));
+    assert_eq!((equal.engine_syncs, equal.raw_io_syncs), (Some(10), 10));
 }
 
 #[test]

@@ -8,8 +8,8 @@ use rustix::time::{ClockId, clock_gettime};
 use super::*;
 
 /// Creates a directory for one test under the target directory.
-fn scratch_dir(name: &str) -> crate::place::Place {
-    crate::place::tests::test_dir(name)
+fn scratch_dir(name: &str) -> crate::work_dir::WorkDir {
+    crate::work_dir::tests::test_dir(name)
 }
 
 #[test]

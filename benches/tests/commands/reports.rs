@@ -88,9 +88,9 @@ fn json_to_stdout_suppresses_all_other_output() {
 #[test]
 fn a_quiet_run_prints_nothing_and_writes_its_results() {
     let dir = report_test_dir("quiet");
-    let ceiling = "ceiling --total 64KiB --blocks 4KiB --depths 1 --rounds 1 --synced-samples 1 \
+    let raw_io = "ceiling --total 64KiB --blocks 4KiB --depths 1 --rounds 1 --synced-samples 1 \
                    --synced-time 0s";
-    for command in [SMALL_RUN_COMMAND, ceiling] {
+    for command in [SMALL_RUN_COMMAND, raw_io] {
         let words = format!("{command} --quiet --json a.json");
         let output = run_with_args(&dir, &words.split_whitespace().collect::<Vec<_>>());
         assert_eq!(output.status.code(), Some(0));

@@ -8,12 +8,12 @@ use super::*;
 use crate::content::{BatchId, Content, Outbox, Sizes};
 use crate::interrupt::Interrupt;
 use crate::live_throughput::LiveCounters;
-use crate::place::Place;
-use crate::place::tests::test_dir;
+use crate::work_dir::WorkDir;
+use crate::work_dir::tests::test_dir;
 
 /// Two partitions of two segments each, written by two producers.
 struct SegmentFixture {
-    work_dir: Place,
+    work_dir: WorkDir,
     content: Content,
     sent: SentBatchCounts,
 }

@@ -143,14 +143,14 @@ pub(super) fn throughput_chart(phases: &[PhaseView<'_>]) -> Option<String> {
 /// Draws each round's result as a percentage of that round's raw I/O baseline.
 pub(super) fn baseline_percent_per_round_chart(phases: &[PhaseView<'_>]) -> Option<String> {
     let share = |phase: &PhaseView<'_>, round: &Value| {
-        let (engine, ceiling) = match phase.has_rates_including_final_sync() {
+        let (engine, raw_io) = match phase.has_rates_including_final_sync() {
             true => ("/with_sync_mb_per_s", "/ceiling_with_sync_mb_per_s"),
             false => ("/engine", "/ceiling"),
         };
-        let (engine, ceiling) =
-            (number_at_json_pointer(round, engine)?, number_at_json_pointer(round, ceiling)?);
+        let (engine, raw_io) =
+            (number_at_json_pointer(round, engine)?, number_at_json_pointer(round, raw_io)?);
         let lower_is_better = phase.json["figure"]["lower_is_better"].as_bool()?;
-        let share = stats::fraction_of_baseline_speed(engine, ceiling, lower_is_better);
+        let share = stats::fraction_of_baseline_speed(engine, raw_io, lower_is_better);
         share.is_finite().then_some(share * 100.0)
     };
     let shares: Vec<(&PhaseView<'_>, XyPoints)> = phases

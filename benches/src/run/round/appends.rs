@@ -8,13 +8,13 @@ use super::{
     RoundRunner, RoundState, RunResults, StartUsageMeterFn, combine_baseline_rates,
     none_if_interrupted,
 };
-use crate::ceiling::{Measured, SyncPlan, WorkloadMatchedBaseline, WritesAndReads};
 use crate::engine_adapter::{BenchmarkTopic, Engine, EngineOpener};
 use crate::phases::concurrent_consumers::{self, ConsumerSetup, StartPosition};
 use crate::phases::phase_stats::PhaseStats;
 use crate::phases::plan::SentBatchCounts;
 use crate::phases::produce::{self, ProducerWorkload, SendTimes, StartBarrier};
 use crate::phases::schedule::Schedule;
+use crate::raw_io::{Measured, SyncPlan, WorkloadMatchedBaseline, WritesAndReads};
 use crate::results::SameSyncRateBaseline;
 use crate::run::NO_APPENDS_MEASURED_NOTE;
 use crate::run_error::RunError;
@@ -172,14 +172,14 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         engine_bytes: u64,
         synced_once: f64,
     ) -> Result<Option<SameSyncRateBaseline>, RunError> {
-        let (settings, ceiling_bytes) = (self.settings, self.baseline_bytes);
+        let (settings, raw_io_bytes) = (self.settings, self.baseline_bytes);
         if engine_bytes == 0 || settings.preset.has_multiple_runs() || self.interrupt.is_raised() {
             return Ok(None);
         }
         let engine_syncs = (!settings.log.enforce_fsync).then_some(syncs);
         let cadence = match engine_syncs {
             Some(syncs) => SyncPlan {
-                sync_count: (syncs as f64 * ceiling_bytes as f64 / engine_bytes as f64).round()
+                sync_count: (syncs as f64 * raw_io_bytes as f64 / engine_bytes as f64).round()
                     as u64,
                 // Like the engine, allow one sync in flight per partition. This limit is per
                 // io_uring instance, so the partitions are divided among the rings.
@@ -188,21 +188,21 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             },
             None => SyncPlan { sync_count: u64::MAX, in_flight_max: u64::MAX },
         };
-        let result = |ceiling_mb_per_s, ceiling_syncs, ceiling_bytes| SameSyncRateBaseline {
-            ceiling_mb_per_s,
-            ceiling_syncs,
-            ceiling_bytes,
+        let result = |raw_io_mb_per_s, raw_io_syncs, raw_io_bytes| SameSyncRateBaseline {
+            raw_io_mb_per_s,
+            raw_io_syncs,
+            raw_io_bytes,
             engine_syncs,
             engine_bytes,
-            capped: ceiling_syncs < cadence.sync_count,
+            capped: raw_io_syncs < cadence.sync_count,
         };
         if cadence.sync_count == 0 {
-            return Ok(Some(result(synced_once, 0, ceiling_bytes)));
+            return Ok(Some(result(synced_once, 0, raw_io_bytes)));
         }
         self.baseline.remove_files(settings.baseline_shape.rings)?;
         self.work_dir.settle()?;
         let raw = none_if_interrupted(self.baseline.write_and_count_periodic_syncs(
-            ceiling_bytes,
+            raw_io_bytes,
             settings.baseline_shape,
             cadence,
         ))?;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::{RoundRunner, RoundState, RunResults, none_if_interrupted};
-use crate::ceiling::paired_runs::run_baseline_and_engine;
-use crate::ceiling::{BLOCK_BYTES, CeilingError, Layout, Many};
 use crate::engine_adapter::EngineOpener;
 use crate::phases::durable_producers;
 use crate::phases::plan::AppendPlan;
+use crate::raw_io::paired_runs::run_baseline_and_engine;
+use crate::raw_io::{BLOCK_BYTES, Layout, Many, RawIoError};
 use crate::run::DEFAULT_DURABLE_PHASE_TIME;
 use crate::run_error::RunError;
 
@@ -99,7 +99,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                 let many = Many { layout, method, block: BLOCK_BYTES, depth };
                 Ok(self.baseline.synced_many(many, time)?.per_s)
             });
-            let rates = rates.collect::<Result<Vec<f64>, CeilingError>>();
+            let rates = rates.collect::<Result<Vec<f64>, RawIoError>>();
             none_if_interrupted(rates.map(|rates| rates.into_iter().fold(0.0, f64::max)))
         };
         let (baseline_rate, ((stats, sent), used)) =

@@ -10,8 +10,6 @@ use std::time::Instant;
 
 use super::preset::RoundStep;
 use super::{RunResults, Settings};
-use crate::ceiling::paired_runs::{self, run_baseline_and_engine};
-use crate::ceiling::{Ceiling, CeilingError, WorkloadMatchedBaseline};
 use crate::content::Content;
 use crate::engine_adapter::{Engine, EngineOpener, EngineRequirements};
 use crate::interrupt::Interrupt;
@@ -20,12 +18,14 @@ use crate::phases::phase_stats::PhaseStats;
 use crate::phases::plan::{AppendPlan, SentBatchCounts};
 use crate::phases::segment_verification::{self, TopicToVerify, topic_dir};
 use crate::phases::{RoundContext, poll};
-use crate::place::Place;
+use crate::raw_io::paired_runs::{self, run_baseline_and_engine};
+use crate::raw_io::{RawIo, RawIoError, WorkloadMatchedBaseline};
 use crate::results::{PhaseMetric, PhaseRound};
 use crate::run::kept_rounds::KeptRoundRecord;
 use crate::run_error::RunError;
 use crate::stats::{mb_per_s, overall_rate};
 use crate::usage::{ResourceUsage, UsageMeter};
+use crate::work_dir::WorkDir;
 
 /// The report warns if the baseline rates before and after a phase differ by more than this
 /// fraction of the larger rate.
@@ -35,7 +35,7 @@ const BASELINE_DRIFT_WARNING_FRACTION: f64 = 0.3;
 pub(super) struct RoundRunner<'a, O> {
     pub(super) opener: &'a O,
     pub(super) settings: &'a Settings,
-    pub(super) work_dir: &'a Place,
+    pub(super) work_dir: &'a WorkDir,
     pub(super) interrupt: &'a Interrupt,
     pub(super) live: &'a LiveCounters,
     pub(super) content: Content,
@@ -43,7 +43,7 @@ pub(super) struct RoundRunner<'a, O> {
     pub(super) plan: AppendPlan,
     /// The scheduled rate; None in a closed loop.
     pub(super) target_batches_per_s: Option<f64>,
-    pub(super) baseline: Ceiling,
+    pub(super) baseline: RawIo,
     /// The number of bytes that the raw I/O baseline of the append and poll phases transfers.
     pub(super) baseline_bytes: u64,
     pub(super) matched_baseline: Option<WorkloadMatchedBaseline>,
@@ -223,7 +223,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     fn run_with_raw_and_matched_baselines<C, E>(
         &self,
         round: u32,
-        transfer: fn(WorkloadMatchedBaseline, &Ceiling) -> Result<f64, CeilingError>,
+        transfer: fn(WorkloadMatchedBaseline, &RawIo) -> Result<f64, RawIoError>,
         raw_baseline: impl Fn() -> Result<Option<C>, RunError>,
         engine: impl FnOnce() -> Result<E, RunError>,
     ) -> Result<(Vec<C>, Option<f64>, E), RunError> {
@@ -379,7 +379,7 @@ fn combine_baseline_rates(phase: &str, rates: &[f64], notes: &mut Vec<String>) -
 
 /// Converts an interruption of the baseline into None, so that the engine's measurement is still
 /// reported.
-fn none_if_interrupted<C>(measured: Result<C, CeilingError>) -> Result<Option<C>, RunError> {
+fn none_if_interrupted<C>(measured: Result<C, RawIoError>) -> Result<Option<C>, RunError> {
     match measured.map_err(RunError::from) {
         Err(error) if error.is_interrupt() => Ok(None),
         measured => measured.map(Some),

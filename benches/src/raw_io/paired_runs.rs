@@ -4,12 +4,12 @@
 //! file system is flushed before each. The ratio of two adjacent measurements cancels out drift in
 //! the device's speed.
 
-use crate::place::{Place, PlaceError};
+use crate::work_dir::{WorkDir, WorkDirError};
 
 /// Runs the baseline and the engine, each after flushing the file system. The baseline runs first
 /// in even rounds.
-pub(crate) fn run_baseline_and_engine<C, E, F: From<PlaceError>>(
-    work_dir: &Place,
+pub(crate) fn run_baseline_and_engine<C, E, F: From<WorkDirError>>(
+    work_dir: &WorkDir,
     round: u32,
     baseline: impl FnOnce() -> Result<C, F>,
     engine: impl FnOnce() -> Result<E, F>,
@@ -26,8 +26,8 @@ pub(crate) fn run_baseline_and_engine<C, E, F: From<PlaceError>>(
 }
 
 /// Runs the baseline before and after the engine's phase, and flushes the file system before each.
-pub(crate) fn run_baseline_before_and_after<C, E, F: From<PlaceError>>(
-    work_dir: &Place,
+pub(crate) fn run_baseline_before_and_after<C, E, F: From<WorkDirError>>(
+    work_dir: &WorkDir,
     baseline: impl Fn() -> Result<C, F>,
     engine: impl FnOnce() -> Result<E, F>,
 ) -> Result<([C; 2], E), F> {
@@ -44,7 +44,7 @@ mod tests {
     use std::cell::RefCell;
 
     use super::*;
-    use crate::place::tests::test_dir;
+    use crate::work_dir::tests::test_dir;
 
     #[test]
     fn the_order_of_baseline_and_engine_alternates_between_rounds() {
@@ -53,7 +53,7 @@ mod tests {
             let begun = RefCell::new(Vec::new());
             let begin = |name: &'static str| {
                 begun.borrow_mut().push(name);
-                Ok::<_, PlaceError>(name)
+                Ok::<_, WorkDirError>(name)
             };
             let both =
                 run_baseline_and_engine(&work_dir, round, || begin("ceiling"), || begin("engine"))
@@ -68,7 +68,7 @@ mod tests {
         let (work_dir, begun) = (test_dir("pairs-around"), RefCell::new(Vec::new()));
         let begin = |name: &'static str| {
             begun.borrow_mut().push(name);
-            Ok::<_, PlaceError>(begun.borrow().len())
+            Ok::<_, WorkDirError>(begun.borrow().len())
         };
         let all = run_baseline_before_and_after(&work_dir, || begin("ceiling"), || begin("engine"))
             .unwrap();

@@ -89,26 +89,26 @@ pub(crate) struct WritesAndReads {
 
 /// Measures the raw I/O baseline, in its own directory.
 #[derive(Debug)]
-pub struct Ceiling {
+pub struct RawIo {
     dir: PathBuf,
     interrupt: Interrupt,
     live_counters: LiveCounters,
 }
 
-impl Ceiling {
+impl RawIo {
     /// Creates a baseline that keeps its files in `dir`, which must exist.
-    pub fn new(dir: PathBuf, interrupt: Interrupt) -> Ceiling {
-        Ceiling { dir, interrupt, live_counters: LiveCounters::default() }
+    pub fn new(dir: PathBuf, interrupt: Interrupt) -> RawIo {
+        RawIo { dir, interrupt, live_counters: LiveCounters::default() }
     }
 
     /// Makes the sequential measurements count each transferred block in `live`.
-    pub(crate) fn with_live_counters(self, live: &LiveCounters) -> Ceiling {
-        Ceiling { live_counters: live.clone(), ..self }
+    pub(crate) fn with_live_counters(self, live: &LiveCounters) -> RawIo {
+        RawIo { live_counters: live.clone(), ..self }
     }
 
     /// Measures a sequential write of `bytes`, rounded up to whole requests, to new, preallocated
     /// files. The final sync is not timed, which matches the engine's `Ack::Written`.
-    pub fn write_once(&self, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
+    pub fn write_once(&self, bytes: u64, shape: Shape) -> Result<Measured, RawIoError> {
         self.write_with(bytes, shape, Chores::default())
     }
 
@@ -119,13 +119,13 @@ impl Ceiling {
         bytes: u64,
         shape: Shape,
         chores: Chores,
-    ) -> Result<Measured, CeilingError> {
+    ) -> Result<Measured, RawIoError> {
         Ok(sequential::measure_write(self, bytes, shape, chores)?.0)
     }
 
     /// Like `write_once`, but the final sync is timed, so the device's cache does not inflate the
     /// result.
-    pub fn write_durably(&self, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
+    pub fn write_durably(&self, bytes: u64, shape: Shape) -> Result<Measured, RawIoError> {
         Ok(self.measure_write_without_and_with_sync(bytes, shape)?.writes_with_final_sync)
     }
 
@@ -134,7 +134,7 @@ impl Ceiling {
         &self,
         bytes: u64,
         shape: Shape,
-    ) -> Result<WritesAndReads, CeilingError> {
+    ) -> Result<WritesAndReads, RawIoError> {
         let (writes, sync) = sequential::measure_write(self, bytes, shape, Chores::default())?;
         let writes_with_final_sync = Measured { elapsed: writes.elapsed + sync, ..writes };
         Ok(WritesAndReads { writes, writes_with_final_sync, concurrent_reads: None })
@@ -147,19 +147,19 @@ impl Ceiling {
         bytes: u64,
         shape: Shape,
         sync_plan: SyncPlan,
-    ) -> Result<(Measured, u64), CeilingError> {
+    ) -> Result<(Measured, u64), RawIoError> {
         sequential::write_and_count_periodic_syncs(self, bytes, shape, sync_plan)
     }
 
     /// Returns the writes per second when each ring appends round-robin to `files` new,
     /// preallocated files (at least 1). Each file has at most one request in flight.
-    pub fn scattered(&self, files: usize, shape: Shape) -> Result<f64, CeilingError> {
+    pub fn scattered(&self, files: usize, shape: Shape) -> Result<f64, RawIoError> {
         scattered_writes::measure_writes_per_s(self, files, shape)
     }
 
     /// Measures a cold sequential read of the files that `write_once` wrote with the same
     /// arguments. O_DIRECT bypasses the page cache. The first bytes of each read are verified.
-    pub fn read_once(&self, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
+    pub fn read_once(&self, bytes: u64, shape: Shape) -> Result<Measured, RawIoError> {
         sequential::measure_read(self, bytes, shape, shape.depth)
     }
 
@@ -170,17 +170,13 @@ impl Ceiling {
         bytes: u64,
         shape: Shape,
         memory: usize,
-    ) -> Result<Measured, CeilingError> {
+    ) -> Result<Measured, RawIoError> {
         sequential::measure_read(self, bytes, shape, (memory / shape.block).max(shape.depth))
     }
 
     /// Runs `write_once` concurrently with a cold sequential read of previously written files.
     /// Returns both measurements, taken while they share the device.
-    pub fn mixed_once(
-        &self,
-        bytes: u64,
-        shape: Shape,
-    ) -> Result<(Measured, Measured), CeilingError> {
+    pub fn mixed_once(&self, bytes: u64, shape: Shape) -> Result<(Measured, Measured), RawIoError> {
         let both = self.measure_write_beside_read(bytes, shape)?;
         Ok((both.writes, both.concurrent_reads.expect("it has read")))
     }
@@ -190,7 +186,7 @@ impl Ceiling {
         &self,
         bytes: u64,
         shape: Shape,
-    ) -> Result<WritesAndReads, CeilingError> {
+    ) -> Result<WritesAndReads, RawIoError> {
         sequential::measure_concurrent_write_and_read(self, bytes, shape)
     }
 
@@ -202,17 +198,17 @@ impl Ceiling {
 
     /// Measures the latency of small synced overwrites, one at a time, with each of the
     /// `sync_methods`. Stops after `samples` writes per method, or once `budget` has passed.
-    pub fn synced_once(&self, samples: u32, budget: Duration) -> Result<Synced, CeilingError> {
+    pub fn synced_once(&self, samples: u32, budget: Duration) -> Result<Synced, RawIoError> {
         synced_writes::measure_latencies(self, samples, budget)
     }
 
     /// Measures small synced overwrites for `time`, with many in flight.
-    pub fn synced_many(&self, many: Many, time: Duration) -> Result<ManySynced, CeilingError> {
+    pub fn synced_many(&self, many: Many, time: Duration) -> Result<ManySynced, RawIoError> {
         concurrent_synced_writes::measure(self, many, time)
     }
 
     /// Removes the large files that the sequential and mixed measurements created.
-    pub fn remove_files(&self, rings: usize) -> Result<(), CeilingError> {
+    pub fn remove_files(&self, rings: usize) -> Result<(), RawIoError> {
         (0..rings).try_for_each(|ring| {
             file::remove_if_exists(&self.sequential_file_path(ring))?;
             file::remove_if_exists(&self.mixed_workload_read_file_path(ring))
@@ -232,10 +228,10 @@ impl Ceiling {
         self.dir.join("synced")
     }
 
-    fn check_interrupt(&self, path: &Path) -> Result<(), CeilingError> {
+    fn check_interrupt(&self, path: &Path) -> Result<(), RawIoError> {
         if self.interrupt.is_raised() {
             let source = io::Error::from(io::ErrorKind::Interrupted);
-            return Err(CeilingError::new(Step::Interrupted, path, source));
+            return Err(RawIoError::new(Step::Interrupted, path, source));
         }
         Ok(())
     }
@@ -272,7 +268,7 @@ pub enum Step {
 
 /// An error while measuring the raw I/O baseline.
 #[derive(Debug, thiserror::Error)]
-pub struct CeilingError {
+pub struct RawIoError {
     /// The operation that failed.
     pub step: Step,
     /// The file concerned.
@@ -281,21 +277,21 @@ pub struct CeilingError {
     pub source: io::Error,
 }
 
-impl CeilingError {
+impl RawIoError {
     /// Whether the cause is a file system without O_DIRECT.
     pub(crate) fn is_direct_io_unsupported(&self) -> bool {
         self.step == Step::OpenDirect
             && matches!(self.source.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP))
     }
 
-    fn new(step: Step, path: &Path, source: io::Error) -> CeilingError {
-        CeilingError { step, path: path.to_owned(), source }
+    fn new(step: Step, path: &Path, source: io::Error) -> RawIoError {
+        RawIoError { step, path: path.to_owned(), source }
     }
 }
 
-impl fmt::Display for CeilingError {
+impl fmt::Display for RawIoError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CeilingError { step, path, source } = self;
+        let RawIoError { step, path, source } = self;
         let path = path.display();
         match step {
             Step::OpenDirect if !self.is_direct_io_unsupported() => {

@@ -48,7 +48,7 @@ fn collect_files(dir: &Path, files: &mut Vec<PathBuf>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::place::tests::test_dir;
+    use crate::work_dir::tests::test_dir;
 
     #[test]
     fn remove_tree_deletes_everything_without_following_symlinks() {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-use super::CeilingError;
+use super::RawIoError;
 use super::ring::{Granted, Ring};
 
 /// The start and end time of one ring's work, and the features that the kernel granted to the ring.
@@ -20,9 +20,9 @@ pub(super) struct RingTiming {
 /// job order.
 pub(super) fn run_jobs<J: Sync>(
     jobs: &[J],
-    prepare: impl Fn(&J) -> Result<Ring, CeilingError> + Sync,
-    work: impl Fn(&J, &mut Ring) -> Result<(), CeilingError> + Sync,
-) -> Result<Vec<RingTiming>, CeilingError> {
+    prepare: impl Fn(&J) -> Result<Ring, RawIoError> + Sync,
+    work: impl Fn(&J, &mut Ring) -> Result<(), RawIoError> + Sync,
+) -> Result<Vec<RingTiming>, RawIoError> {
     let barrier = Barrier::new(jobs.len());
     let run_job = &|number, job| {
         pin_to_cpu(number);

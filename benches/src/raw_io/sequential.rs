@@ -13,7 +13,7 @@ use super::buffers::BufferSlots;
 use super::parallel::{self, RingTiming};
 use super::ring::{Ring, WriteSync};
 use super::sync_schedule::{SyncPlan, SyncSchedule};
-use super::{Ceiling, CeilingError, Chores, Measured, Shape, Step, WritesAndReads, file};
+use super::{Chores, Measured, RawIo, RawIoError, Shape, Step, WritesAndReads, file};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Direction {
@@ -23,19 +23,19 @@ enum Direction {
 
 /// Measures sequential writes. Also returns the duration of the final sync.
 pub(super) fn measure_write(
-    ceiling: &Ceiling,
+    raw_io: &RawIo,
     bytes: u64,
     shape: Shape,
     chores: Chores,
-) -> Result<(Measured, Duration), CeilingError> {
-    let mut jobs = ring_jobs(shape, Direction::Write, |ring| ceiling.sequential_file_path(ring));
+) -> Result<(Measured, Duration), RawIoError> {
+    let mut jobs = ring_jobs(shape, Direction::Write, |ring| raw_io.sequential_file_path(ring));
     for job in &mut jobs {
         job.buffer_count = shape.depth.max(chores.memory / shape.block);
         job.allocation_step_bytes = chores.allocation_step;
         job.source_blocks = vec![0; chores.sources * shape.block];
         Rng::new(u64::MAX).fill(&mut job.source_blocks);
     }
-    let measured = combine_timings(bytes, shape, &run_jobs(ceiling, bytes, shape, &jobs)?);
+    let measured = combine_timings(bytes, shape, &run_jobs(raw_io, bytes, shape, &jobs)?);
     let written = Instant::now();
     // Always sync, so that the next phase does not wait for data that the device still caches.
     sync_files(&jobs)?;
@@ -45,21 +45,21 @@ pub(super) fn measure_write(
 /// Measures sequential writes including all their syncs. Also returns the number of syncs before
 /// the final one.
 pub(super) fn write_and_count_periodic_syncs(
-    ceiling: &Ceiling,
+    raw_io: &RawIo,
     bytes: u64,
     shape: Shape,
     sync_plan: SyncPlan,
-) -> Result<(Measured, u64), CeilingError> {
+) -> Result<(Measured, u64), RawIoError> {
     // A ring's queue has space for only one sync per buffer slot, so limit the syncs in flight to
     // the depth.
     let sync_plan =
         SyncPlan { in_flight_max: sync_plan.in_flight_max.min(shape.depth as u64), ..sync_plan };
-    let mut jobs = ring_jobs(shape, Direction::Write, |ring| ceiling.sequential_file_path(ring));
+    let mut jobs = ring_jobs(shape, Direction::Write, |ring| raw_io.sequential_file_path(ring));
     for (ring, job) in jobs.iter_mut().enumerate() {
         job.sync_schedule =
             SyncSchedule::new(sync_plan, ring, shape.rings, blocks_per_ring(bytes, shape));
     }
-    let mut measured = combine_timings(bytes, shape, &run_jobs(ceiling, bytes, shape, &jobs)?);
+    let mut measured = combine_timings(bytes, shape, &run_jobs(raw_io, bytes, shape, &jobs)?);
     let written = Instant::now();
     sync_files(&jobs)?;
     measured.elapsed += written.elapsed();
@@ -67,31 +67,30 @@ pub(super) fn write_and_count_periodic_syncs(
 }
 
 pub(super) fn measure_read(
-    ceiling: &Ceiling,
+    raw_io: &RawIo,
     bytes: u64,
     shape: Shape,
     slots: usize,
-) -> Result<Measured, CeilingError> {
-    let mut jobs = ring_jobs(shape, Direction::Read, |ring| ceiling.sequential_file_path(ring));
+) -> Result<Measured, RawIoError> {
+    let mut jobs = ring_jobs(shape, Direction::Read, |ring| raw_io.sequential_file_path(ring));
     jobs.iter_mut().for_each(|job| job.buffer_count = slots);
-    Ok(combine_timings(bytes, shape, &run_jobs(ceiling, bytes, shape, &jobs)?))
+    Ok(combine_timings(bytes, shape, &run_jobs(raw_io, bytes, shape, &jobs)?))
 }
 
 /// Writes one set of files while reading another.
 pub(super) fn measure_concurrent_write_and_read(
-    ceiling: &Ceiling,
+    raw_io: &RawIo,
     bytes: u64,
     shape: Shape,
-) -> Result<WritesAndReads, CeilingError> {
-    let old =
-        ring_jobs(shape, Direction::Write, |ring| ceiling.mixed_workload_read_file_path(ring));
-    run_jobs(ceiling, bytes, shape, &old)?;
+) -> Result<WritesAndReads, RawIoError> {
+    let old = ring_jobs(shape, Direction::Write, |ring| raw_io.mixed_workload_read_file_path(ring));
+    run_jobs(raw_io, bytes, shape, &old)?;
     sync_files(&old)?;
-    let mut both = ring_jobs(shape, Direction::Write, |ring| ceiling.sequential_file_path(ring));
+    let mut both = ring_jobs(shape, Direction::Write, |ring| raw_io.sequential_file_path(ring));
     both.extend(ring_jobs(shape, Direction::Read, |ring| {
-        ceiling.mixed_workload_read_file_path(ring)
+        raw_io.mixed_workload_read_file_path(ring)
     }));
-    let timings = run_jobs(ceiling, bytes, shape, &both)?;
+    let timings = run_jobs(raw_io, bytes, shape, &both)?;
     let (wrote, read) = timings.split_at(shape.rings);
     let (writes, ended) = (combine_timings(bytes, shape, wrote), Instant::now());
     sync_files(&both[..shape.rings])?;
@@ -130,21 +129,21 @@ fn ring_jobs(shape: Shape, direction: Direction, path: impl Fn(usize) -> PathBuf
     (0..shape.rings).map(path).map(job).collect()
 }
 
-fn sync_files(jobs: &[RingJob]) -> Result<(), CeilingError> {
+fn sync_files(jobs: &[RingJob]) -> Result<(), RawIoError> {
     jobs.iter().try_for_each(|RingJob { path, .. }| {
         let synced = file::open_existing_direct(path)?.sync_all();
-        synced.map_err(|error| CeilingError::new(Step::Sync, path, error))
+        synced.map_err(|error| RawIoError::new(Step::Sync, path, error))
     })
 }
 
 /// Runs all jobs concurrently, each with its own thread and ring. Returns their timings in job
 /// order.
 fn run_jobs(
-    ceiling: &Ceiling,
+    raw_io: &RawIo,
     bytes: u64,
     shape: Shape,
     jobs: &[RingJob],
-) -> Result<Vec<RingTiming>, CeilingError> {
+) -> Result<Vec<RingTiming>, RawIoError> {
     assert!(bytes > 0 && shape.depth > 0 && shape.rings > 0);
     let blocks = blocks_per_ring(bytes, shape);
     let block = shape.block as u64;
@@ -152,7 +151,7 @@ fn run_jobs(
         jobs,
         |job| prepare_ring(job, blocks, shape),
         |job, ring| {
-            JobRunner { baseline: ceiling, job, ring, block_bytes: block, copied_blocks: 0 }
+            JobRunner { baseline: raw_io, job, ring, block_bytes: block, copied_blocks: 0 }
                 .read_or_write_all_blocks(blocks, shape.depth)
         },
     )
@@ -172,7 +171,7 @@ fn combine_timings(bytes: u64, shape: Shape, timings: &[RingTiming]) -> Measured
 }
 
 /// Sets up the file, the buffers, their contents and the ring, so that this work is not timed.
-fn prepare_ring(job: &RingJob, blocks: u64, shape: Shape) -> Result<Ring, CeilingError> {
+fn prepare_ring(job: &RingJob, blocks: u64, shape: Shape) -> Result<Ring, RawIoError> {
     let path = &job.path;
     let bytes = blocks * shape.block as u64;
     let file = match job.direction {
@@ -183,9 +182,9 @@ fn prepare_ring(job: &RingJob, blocks: u64, shape: Shape) -> Result<Ring, Ceilin
     };
     let count = job.buffer_count.min(usize::try_from(blocks).unwrap_or(usize::MAX));
     let slots = BufferSlots::new(count, shape.block)
-        .map_err(|error| CeilingError::new(Step::Map, path, error))?;
+        .map_err(|error| RawIoError::new(Step::Map, path, error))?;
     let mut ring =
-        Ring::new(file, slots).map_err(|error| CeilingError::new(Step::Ring, path, error))?;
+        Ring::new(file, slots).map_err(|error| RawIoError::new(Step::Ring, path, error))?;
     // Random contents, as in the engine's benchmark, so that a compressing device gains no
     // advantage.
     for slot in 0..count {
@@ -195,7 +194,7 @@ fn prepare_ring(job: &RingJob, blocks: u64, shape: Shape) -> Result<Ring, Ceilin
 }
 
 struct JobRunner<'a> {
-    baseline: &'a Ceiling,
+    baseline: &'a RawIo,
     job: &'a RingJob,
     ring: &'a mut Ring,
     block_bytes: u64,
@@ -205,7 +204,7 @@ struct JobRunner<'a> {
 
 impl JobRunner<'_> {
     /// Keeps `depth` requests in flight until `blocks` blocks have been transferred.
-    fn read_or_write_all_blocks(&mut self, blocks: u64, depth: usize) -> Result<(), CeilingError> {
+    fn read_or_write_all_blocks(&mut self, blocks: u64, depth: usize) -> Result<(), RawIoError> {
         let mut positions = vec![0; self.ring.slot_count()];
         // The slot that has been idle longest is used next.
         let mut idle: VecDeque<usize> = (0..positions.len()).collect();
@@ -242,7 +241,7 @@ impl JobRunner<'_> {
             while let Some(done) = self.ring.next_completion() {
                 if done.is_fdatasync {
                     done.transferred_bytes
-                        .map_err(|error| CeilingError::new(Step::Sync, &self.job.path, error))?;
+                        .map_err(|error| RawIoError::new(Step::Sync, &self.job.path, error))?;
                     syncs.completed_syncs += 1;
                     continue;
                 }
@@ -259,7 +258,7 @@ impl JobRunner<'_> {
     }
 
     /// Extends the file by one allocation step if `position` is at a step boundary.
-    fn extend_file_if_needed(&self, position: u64) -> Result<(), CeilingError> {
+    fn extend_file_if_needed(&self, position: u64) -> Result<(), RawIoError> {
         match self.job.allocation_step_bytes {
             Some(step) if position.is_multiple_of(step) => {
                 file::allocate(&self.ring.files()[0], &self.job.path, position + step)
@@ -298,7 +297,7 @@ impl JobRunner<'_> {
         slot: usize,
         position: u64,
         result: io::Result<u32>,
-    ) -> Result<(), CeilingError> {
+    ) -> Result<(), RawIoError> {
         let transferred_bytes =
             result.map_err(|error| self.read_or_write_error(position, error))?;
         if u64::from(transferred_bytes) != self.block_bytes {
@@ -318,12 +317,12 @@ impl JobRunner<'_> {
         Ok(())
     }
 
-    fn read_or_write_error(&self, position: u64, error: io::Error) -> CeilingError {
+    fn read_or_write_error(&self, position: u64, error: io::Error) -> RawIoError {
         let step = match self.job.direction {
             Direction::Write => Step::Write { position },
             Direction::Read => Step::Read { position },
         };
-        CeilingError::new(step, &self.job.path, error)
+        RawIoError::new(step, &self.job.path, error)
     }
 }
 
@@ -338,14 +337,14 @@ mod tests {
 
     use super::*;
     use crate::interrupt::Interrupt;
-    use crate::place::tests::test_dir;
+    use crate::work_dir::tests::test_dir;
 
     const KIB: usize = 1024;
 
     #[test]
     fn written_blocks_are_read_back_for_every_block_size_and_depth() {
         let dir = test_dir("sequential");
-        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
         for (bytes, block, depth, rings, moved) in [
             (1, 4 * KIB, 1, 1, 4096),
             (100_000, 4 * KIB, 7, 1, 102_400),
@@ -354,91 +353,90 @@ mod tests {
             (10_000, 8 * KIB, 16, 3, 24_576),
         ] {
             let shape = Shape { block, depth, rings };
-            let wrote = ceiling.write_once(bytes, shape).unwrap();
-            let read = ceiling.read_once(bytes, shape).unwrap();
+            let wrote = raw_io.write_once(bytes, shape).unwrap();
+            let read = raw_io.read_once(bytes, shape).unwrap();
             assert_eq!((wrote.bytes, read.bytes), (moved, moved), "{bytes} bytes as {shape:?}");
-            let round = ceiling.read_round(bytes, shape, 5 * block).unwrap();
+            let round = raw_io.read_round(bytes, shape, 5 * block).unwrap();
             assert_eq!(round.bytes, moved, "{bytes} bytes as {shape:?}, round in five buffers");
             let each = moved / rings as u64;
             for ring in 0..rings {
-                let bytes = fs::read(ceiling.sequential_file_path(ring)).unwrap();
+                let bytes = fs::read(raw_io.sequential_file_path(ring)).unwrap();
                 assert_eq!(bytes.len() as u64, each);
                 for (number, chunk) in bytes.chunks(block).enumerate() {
                     assert_eq!(chunk[..8], ((number * block) as u64).to_le_bytes());
                     assert!(chunk[8..].chunks(512).all(|part| part.iter().any(|byte| *byte != 0)));
                 }
             }
-            ceiling.remove_files(rings).unwrap();
+            raw_io.remove_files(rings).unwrap();
         }
-        assert_eq!(fs::read_dir(dir.ceiling_dir().unwrap()).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(dir.raw_io_dir().unwrap()).unwrap().count(), 0);
     }
 
     #[test]
     fn writes_can_copy_source_blocks_and_grow_the_file_in_steps() {
         let dir = test_dir("sequential-chores");
-        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
         let shape = Shape { block: 4 * KIB, depth: 2, rings: 1 };
         let chores = Chores { memory: 20 * KIB, sources: 3, allocation_step: Some(32 << 10) };
-        assert_eq!(ceiling.write_with(80 << 10, shape, chores).unwrap().bytes, 80 << 10);
-        let bytes = fs::read(ceiling.sequential_file_path(0)).unwrap();
+        assert_eq!(raw_io.write_with(80 << 10, shape, chores).unwrap().bytes, 80 << 10);
+        let bytes = fs::read(raw_io.sequential_file_path(0)).unwrap();
         assert_eq!(bytes.len(), 96 * KIB);
         let blocks: Vec<_> = bytes.chunks(4 * KIB).take(20).map(|block| &block[8..]).collect();
         assert!(blocks.windows(4).all(|four| four[0] == four[3] && four[0] != four[1]));
-        ceiling.read_once(80 << 10, shape).unwrap();
+        raw_io.read_once(80 << 10, shape).unwrap();
     }
 
     #[test]
     fn periodic_syncs_are_divided_among_rings_and_capped_at_one_per_write() {
         let dir = test_dir("sequential-syncing");
-        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
         let shape = Shape { block: 4 * KIB, depth: 2, rings: 2 };
         for (syncs, in_flight_max, expected) in [(1, 1, 1), (5, 1, 5), (u64::MAX, 9, 10)] {
             let sync_plan = SyncPlan { sync_count: syncs, in_flight_max };
             assert_eq!(
-                ceiling.write_and_count_periodic_syncs(40 << 10, shape, sync_plan).unwrap().1,
+                raw_io.write_and_count_periodic_syncs(40 << 10, shape, sync_plan).unwrap().1,
                 expected
             );
-            ceiling.read_once(40 << 10, shape).unwrap();
+            raw_io.read_once(40 << 10, shape).unwrap();
         }
     }
 
     #[test]
     fn concurrent_writes_and_reads_both_transfer_all_bytes() {
         let dir = test_dir("sequential-mixed");
-        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
         let shape = Shape { block: 8 * KIB, depth: 3, rings: 2 };
-        let (wrote, read) = ceiling.mixed_once(200_000, shape).unwrap();
+        let (wrote, read) = raw_io.mixed_once(200_000, shape).unwrap();
         assert_eq!((wrote.bytes, read.bytes), (212_992, 212_992));
         // A sequential read verifies the files that `mixed_once` wrote.
-        assert_eq!(ceiling.read_once(200_000, shape).unwrap().bytes, 212_992);
-        ceiling.remove_files(2).unwrap();
-        assert_eq!(fs::read_dir(dir.ceiling_dir().unwrap()).unwrap().count(), 0);
+        assert_eq!(raw_io.read_once(200_000, shape).unwrap().bytes, 212_992);
+        raw_io.remove_files(2).unwrap();
+        assert_eq!(fs::read_dir(dir.raw_io_dir().unwrap()).unwrap().count(), 0);
     }
 
     #[test]
     fn a_corrupted_block_fails_the_read() {
         let dir = test_dir("sequential-damaged");
-        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
         let shape = Shape { block: 4 * KIB, depth: 2, rings: 1 };
-        ceiling.write_once(32 * 1024, shape).unwrap();
-        let path = ceiling.sequential_file_path(0);
+        raw_io.write_once(32 * 1024, shape).unwrap();
+        let path = raw_io.sequential_file_path(0);
         let mut bytes = fs::read(&path).unwrap();
         bytes[3 * 4096] ^= 1;
         fs::write(&path, bytes).unwrap();
-        let error = ceiling.read_once(32 * 1024, shape).unwrap_err();
+        let error = raw_io.read_once(32 * 1024, shape).unwrap_err();
         assert_eq!(error.step, Step::Read { position: 3 * 4096 });
     }
 
     #[test]
     fn a_short_file_fails_the_read_with_its_position() {
         let dir = test_dir("sequential-short");
-        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
         let shape = Shape { block: 8 * KIB, depth: 1, rings: 1 };
-        ceiling.write_once(64 * 1024, shape).unwrap();
-        let file =
-            fs::OpenOptions::new().write(true).open(ceiling.sequential_file_path(0)).unwrap();
+        raw_io.write_once(64 * 1024, shape).unwrap();
+        let file = fs::OpenOptions::new().write(true).open(raw_io.sequential_file_path(0)).unwrap();
         file.set_len(40 * 1024 + 512).unwrap();
-        let error = ceiling.read_once(64 * 1024, shape).unwrap_err();
+        let error = raw_io.read_once(64 * 1024, shape).unwrap_err();
         assert_eq!(error.step, Step::Read { position: 40 * 1024 });
         assert!(error.to_string().contains("512 bytes of 8192"), "{error}");
     }
@@ -447,19 +445,19 @@ mod tests {
     fn an_interrupt_stops_a_sequential_write() {
         let dir = test_dir("sequential-stopped");
         let interrupt = Interrupt::default();
-        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), interrupt.clone());
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), interrupt.clone());
         interrupt.raise();
         let shape = Shape { block: 4 * KIB, depth: 1, rings: 2 };
-        let error = ceiling.write_once(1 << 20, shape).unwrap_err();
+        let error = raw_io.write_once(1 << 20, shape).unwrap_err();
         assert_eq!(error.step, Step::Interrupted);
     }
 
     #[test]
     fn the_error_for_a_missing_directory_contains_its_path() {
         let dir = test_dir("sequential-missing");
-        let ceiling = Ceiling::new(dir.path().join("nowhere"), Interrupt::default());
+        let raw_io = RawIo::new(dir.path().join("nowhere"), Interrupt::default());
         let shape = Shape { block: 4 * KIB, depth: 1, rings: 2 };
-        let error = ceiling.write_once(4096, shape).unwrap_err();
+        let error = raw_io.write_once(4096, shape).unwrap_err();
         assert_eq!(error.step, Step::OpenDirect);
         assert!(error.to_string().contains("nowhere"), "{error}");
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::blocking_io_pool::uses_blocking_threads;
-use super::{Ceiling, CeilingError, Granted, Many, Shape, Step, Synced};
+use super::{Granted, Many, RawIo, RawIoError, Shape, Step, Synced};
 use crate::args::RawIoBaselineArgs;
 use crate::latency::Latency;
 use crate::machine::Machine;
@@ -74,10 +74,10 @@ pub(crate) fn disk_bytes_needed(args: &RawIoBaselineArgs) -> u64 {
 /// Measures every combination once per round, so that drift in the device's speed affects all of
 /// them equally. Calls `on_round` with the zero-based number of each round as it begins.
 pub(crate) fn measure(
-    ceiling: &Ceiling,
+    raw_io: &RawIo,
     args: &RawIoBaselineArgs,
     on_round: &mut dyn FnMut(u32),
-) -> Result<SweepResults, CeilingError> {
+) -> Result<SweepResults, RawIoError> {
     let cell = |shape| SequentialResults {
         shape,
         bytes_per_measurement: measurement_bytes(shape, args.total.0),
@@ -91,7 +91,7 @@ pub(crate) fn measure(
         writes_per_s: Vec::new(),
         latency: Latency::default(),
     };
-    let is_safe = |concurrent: &Many| ceiling.sync_methods().contains(&concurrent.method);
+    let is_safe = |concurrent: &Many| raw_io.sync_methods().contains(&concurrent.method);
     let concurrent: Vec<ConcurrentWriteResults> =
         args.synced_write_workloads().into_iter().filter(is_safe).map(concurrent).collect();
     let mut sweep = SweepResults {
@@ -104,7 +104,7 @@ pub(crate) fn measure(
     };
     for round in 0..args.rounds {
         on_round(round);
-        match sweep.measure_round(ceiling, args) {
+        match sweep.measure_round(raw_io, args) {
             Ok(()) => sweep.completed_rounds += 1,
             // Keep the results measured before the interrupt.
             Err(error) if error.step == Step::Interrupted => {
@@ -121,23 +121,23 @@ impl SweepResults {
     /// Measures every combination of block size, depth and method once.
     fn measure_round(
         &mut self,
-        ceiling: &Ceiling,
+        raw_io: &RawIo,
         args: &RawIoBaselineArgs,
-    ) -> Result<(), CeilingError> {
+    ) -> Result<(), RawIoError> {
         for cell in &mut self.sequential_results {
-            let wrote = ceiling.write_once(cell.bytes_per_measurement, cell.shape)?;
-            let read = ceiling.read_once(cell.bytes_per_measurement, cell.shape)?;
-            ceiling.remove_files(cell.shape.rings)?;
+            let wrote = raw_io.write_once(cell.bytes_per_measurement, cell.shape)?;
+            let read = raw_io.read_once(cell.bytes_per_measurement, cell.shape)?;
+            raw_io.remove_files(cell.shape.rings)?;
             cell.write_mb_per_s.push(mb_per_s(wrote.bytes, wrote.elapsed));
             cell.read_mb_per_s.push(mb_per_s(read.bytes, read.elapsed));
             self.kernel_features = Some(wrote.granted);
         }
         if args.synced_samples > 0 {
             self.synced_write_latencies
-                .merge(&ceiling.synced_once(args.synced_samples, SYNCED_WRITES_TIME_LIMIT)?);
+                .merge(&raw_io.synced_once(args.synced_samples, SYNCED_WRITES_TIME_LIMIT)?);
         }
         for cell in &mut self.concurrent_write_results {
-            let measured = ceiling.synced_many(cell.workload, args.synced_time.0)?;
+            let measured = raw_io.synced_many(cell.workload, args.synced_time.0)?;
             cell.writes_per_s.push(measured.per_s);
             cell.latency.merge(&measured.latency);
         }

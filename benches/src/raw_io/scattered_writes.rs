@@ -10,22 +10,22 @@ use corelog_io::sim::Rng;
 
 use super::buffers::BufferSlots;
 use super::ring::{Ring, WriteSync};
-use super::{Ceiling, CeilingError, Shape, Step, file, parallel};
+use super::{RawIo, RawIoError, Shape, Step, file, parallel};
 
 const WRITES_PER_FILE: usize = 16;
 
 /// Returns the total writes per second of all rings. Each ring writes to its own `files` files.
 pub(super) fn measure_writes_per_s(
-    ceiling: &Ceiling,
+    raw_io: &RawIo,
     files: usize,
     shape: Shape,
-) -> Result<f64, CeilingError> {
-    let path = |number| ceiling.dir.join(format!("scattered-{number}"));
+) -> Result<f64, RawIoError> {
+    let path = |number| raw_io.dir.join(format!("scattered-{number}"));
     let paths: Vec<PathBuf> = (0..files * shape.rings).map(path).collect();
     let timings = parallel::run_jobs(
         &paths.chunks(files).collect::<Vec<_>>(),
         |paths| prepare_ring(paths, shape.block),
-        |paths, ring| write_round_robin(ceiling, ring, paths, shape),
+        |paths, ring| write_round_robin(raw_io, ring, paths, shape),
     );
     paths.iter().try_for_each(|path| file::remove_if_exists(path))?;
     Ok((paths.len() * WRITES_PER_FILE) as f64
@@ -33,8 +33,8 @@ pub(super) fn measure_writes_per_s(
 }
 
 /// Creates preallocated files and a ring with one buffer slot per file.
-fn prepare_ring(paths: &[PathBuf], block: usize) -> Result<Ring, CeilingError> {
-    let failed = |step| move |error| CeilingError::new(step, &paths[0], error);
+fn prepare_ring(paths: &[PathBuf], block: usize) -> Result<Ring, RawIoError> {
+    let failed = |step| move |error| RawIoError::new(step, &paths[0], error);
     let files =
         paths.iter().map(|path| file::create_preallocated(path, (block * WRITES_PER_FILE) as u64));
     let files = files.collect::<Result<_, _>>()?;
@@ -45,11 +45,11 @@ fn prepare_ring(paths: &[PathBuf], block: usize) -> Result<Ring, CeilingError> {
 }
 
 fn write_round_robin(
-    ceiling: &Ceiling,
+    raw_io: &RawIo,
     ring: &mut Ring,
     paths: &[PathBuf],
     shape: Shape,
-) -> Result<(), CeilingError> {
+) -> Result<(), RawIoError> {
     let mut positions = vec![0; paths.len()];
     let mut idle: VecDeque<usize> = (0..paths.len()).collect();
     while !idle.is_empty() || ring.in_flight() > 0 {
@@ -58,11 +58,11 @@ fn write_round_robin(
         {
             ring.queue_write(slot, positions[slot], WriteSync::Unsynced);
         }
-        ceiling.check_interrupt(&paths[0])?;
-        ring.submit(1).map_err(|error| CeilingError::new(Step::Ring, &paths[0], error))?;
+        raw_io.check_interrupt(&paths[0])?;
+        ring.submit(1).map_err(|error| RawIoError::new(Step::Ring, &paths[0], error))?;
         while let Some(done) = ring.next_completion() {
             let (position, path) = (positions[done.buffer_slot], &paths[done.buffer_slot]);
-            let failed = |error| CeilingError::new(Step::Write { position }, path, error);
+            let failed = |error| RawIoError::new(Step::Write { position }, path, error);
             positions[done.buffer_slot] += u64::from(done.transferred_bytes.map_err(failed)?);
             if positions[done.buffer_slot] < (shape.block * WRITES_PER_FILE) as u64 {
                 idle.push_back(done.buffer_slot);
@@ -78,17 +78,17 @@ mod tests {
 
     use super::*;
     use crate::interrupt::Interrupt;
-    use crate::place::tests::test_dir;
+    use crate::work_dir::tests::test_dir;
 
     const IO_SHAPE: Shape = Shape { block: 12 << 10, depth: 2, rings: 2 };
 
     #[test]
     fn each_file_receives_the_expected_number_of_writes() {
         let dir = test_dir("scattered");
-        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
-        let paths = ["a", "b", "c"].map(|name| ceiling.dir.join(name));
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let paths = ["a", "b", "c"].map(|name| raw_io.dir.join(name));
         write_round_robin(
-            &ceiling,
+            &raw_io,
             &mut prepare_ring(&paths, IO_SHAPE.block).unwrap(),
             &paths,
             IO_SHAPE,
@@ -105,8 +105,8 @@ mod tests {
     fn an_interrupt_stops_the_measurement_and_removes_its_files() {
         let (dir, interrupt) = (test_dir("scattered-stopped"), Interrupt::default());
         interrupt.raise();
-        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), interrupt);
-        assert_eq!(ceiling.scattered(3, IO_SHAPE).unwrap_err().step, Step::Interrupted);
-        assert_eq!(fs::read_dir(&ceiling.dir).unwrap().count(), 0);
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), interrupt);
+        assert_eq!(raw_io.scattered(3, IO_SHAPE).unwrap_err().step, Step::Interrupted);
+        assert_eq!(fs::read_dir(&raw_io.dir).unwrap().count(), 0);
     }
 }

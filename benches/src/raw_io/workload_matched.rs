@@ -14,7 +14,7 @@ use corelog_io::sim::Rng;
 
 use super::buffers::BufferSlots;
 use super::ring::{Ring, WriteSync};
-use super::{Ceiling, CeilingError, Shape, Step, file, parallel};
+use super::{RawIo, RawIoError, Shape, Step, file, parallel};
 use crate::stats::mb_per_s;
 
 /// The maximum number of files. It must fit within the file descriptors that an open engine leaves
@@ -58,36 +58,32 @@ impl WorkloadMatchedBaseline {
     }
 
     /// Writes new, preallocated files, and returns MB/s. The final sync of the files is not timed.
-    pub(crate) fn measure_write_mb_per_s(self, ceiling: &Ceiling) -> Result<f64, CeilingError> {
-        let rate = self.measure_mb_per_s(ceiling, Some(&checksummed_block(self.block_bytes)))?;
-        for path in self.paths(ceiling) {
+    pub(crate) fn measure_write_mb_per_s(self, raw_io: &RawIo) -> Result<f64, RawIoError> {
+        let rate = self.measure_mb_per_s(raw_io, Some(&checksummed_block(self.block_bytes)))?;
+        for path in self.paths(raw_io) {
             let synced = file::open_existing_direct(&path)?.sync_all();
-            synced.map_err(|error| CeilingError::new(Step::Sync, &path, error))?;
+            synced.map_err(|error| RawIoError::new(Step::Sync, &path, error))?;
         }
         Ok(rate)
     }
 
     /// Reads and verifies the files that `measure_write_mb_per_s` wrote, and returns MB/s.
-    pub(crate) fn measure_read_mb_per_s(self, ceiling: &Ceiling) -> Result<f64, CeilingError> {
-        self.measure_mb_per_s(ceiling, None)
+    pub(crate) fn measure_read_mb_per_s(self, raw_io: &RawIo) -> Result<f64, RawIoError> {
+        self.measure_mb_per_s(raw_io, None)
     }
 
-    pub(crate) fn remove_files(self, ceiling: &Ceiling) -> Result<(), CeilingError> {
-        self.paths(ceiling).try_for_each(|path| file::remove_if_exists(&path))
+    pub(crate) fn remove_files(self, raw_io: &RawIo) -> Result<(), RawIoError> {
+        self.paths(raw_io).try_for_each(|path| file::remove_if_exists(&path))
     }
 
-    fn paths(self, ceiling: &Ceiling) -> impl Iterator<Item = PathBuf> {
-        (0..self.file_count).map(|number| ceiling.dir.join(format!("matched-{number}")))
+    fn paths(self, raw_io: &RawIo) -> impl Iterator<Item = PathBuf> {
+        (0..self.file_count).map(|number| raw_io.dir.join(format!("matched-{number}")))
     }
 
-    fn measure_mb_per_s(
-        self,
-        ceiling: &Ceiling,
-        source: Option<&[u8]>,
-    ) -> Result<f64, CeilingError> {
+    fn measure_mb_per_s(self, raw_io: &RawIo, source: Option<&[u8]>) -> Result<f64, RawIoError> {
         let job = |ring| WorkloadMatchedRingJob {
-            raw_baseline: ceiling,
-            paths: self.paths(ceiling).skip(ring).step_by(self.ring_count).collect(),
+            raw_baseline: raw_io,
+            paths: self.paths(raw_io).skip(ring).step_by(self.ring_count).collect(),
             block_bytes: self.block_bytes,
             block_count: self.blocks_per_ring,
             block_to_write: source,
@@ -125,7 +121,7 @@ fn is_intact(block: &[u8], number: usize) -> bool {
 
 /// One ring's share of the work. Its blocks go to its files round-robin.
 struct WorkloadMatchedRingJob<'a> {
-    raw_baseline: &'a Ceiling,
+    raw_baseline: &'a RawIo,
     paths: Vec<PathBuf>,
     block_bytes: usize,
     block_count: usize,
@@ -134,8 +130,8 @@ struct WorkloadMatchedRingJob<'a> {
 }
 
 impl WorkloadMatchedRingJob<'_> {
-    fn prepare_ring(&self) -> Result<Ring, CeilingError> {
-        let failed = |step| move |error| CeilingError::new(step, &self.paths[0], error);
+    fn prepare_ring(&self) -> Result<Ring, RawIoError> {
+        let failed = |step| move |error| RawIoError::new(step, &self.paths[0], error);
         let bytes = self.block_count.div_ceil(self.paths.len()) * self.block_bytes;
         let files = self.paths.iter().map(|path| match self.block_to_write {
             Some(_) => file::create_preallocated(path, bytes as u64),
@@ -147,7 +143,7 @@ impl WorkloadMatchedRingJob<'_> {
         Ring::with_files(files, slots).map_err(failed(Step::Ring))
     }
 
-    fn read_or_write_all_blocks(&self, ring: &mut Ring) -> Result<(), CeilingError> {
+    fn read_or_write_all_blocks(&self, ring: &mut Ring) -> Result<(), RawIoError> {
         let mut numbers = vec![0; ring.slot_count()];
         let mut idle: VecDeque<usize> = (0..ring.slot_count()).collect();
         let mut unsent = 0..self.block_count;
@@ -177,7 +173,7 @@ impl WorkloadMatchedRingJob<'_> {
             self.raw_baseline.check_interrupt(&self.paths[0])?;
             let Some(done) = ring.next_completion() else {
                 let waited = ring.submit(1);
-                waited.map_err(|error| CeilingError::new(Step::Ring, &self.paths[0], error))?;
+                waited.map_err(|error| RawIoError::new(Step::Ring, &self.paths[0], error))?;
                 continue;
             };
             let number = numbers[done.buffer_slot];
@@ -214,13 +210,13 @@ impl WorkloadMatchedRingJob<'_> {
         (number % self.paths.len(), (number / self.paths.len() * self.block_bytes) as u64)
     }
 
-    fn error_at_block(&self, number: usize, error: io::Error) -> CeilingError {
+    fn error_at_block(&self, number: usize, error: io::Error) -> RawIoError {
         let (file, position) = self.block_file_and_position(number);
         let step = match self.block_to_write {
             Some(_) => Step::Write { position },
             None => Step::Read { position },
         };
-        CeilingError::new(step, &self.paths[file], error)
+        RawIoError::new(step, &self.paths[file], error)
     }
 }
 
@@ -230,7 +226,7 @@ mod tests {
 
     use super::*;
     use crate::interrupt::Interrupt;
-    use crate::place::tests::test_dir;
+    use crate::work_dir::tests::test_dir;
 
     const RAW_BASELINE_SHAPE: Shape = Shape { block: 4096, depth: 4, rings: 2 };
 
@@ -247,10 +243,10 @@ mod tests {
     #[test]
     fn a_ring_has_one_buffer_more_than_requests_in_flight() {
         let dir = test_dir("matched-buffers");
-        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
-        let paths = vec![ceiling.dir.join("only")];
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let paths = vec![raw_io.dir.join("only")];
         let job = WorkloadMatchedRingJob {
-            raw_baseline: &ceiling,
+            raw_baseline: &raw_io,
             paths,
             block_bytes: 4096,
             block_count: 100,
@@ -264,16 +260,16 @@ mod tests {
     #[test]
     fn a_read_detects_a_flipped_bit_anywhere_in_a_block_of_any_file() {
         let dir = test_dir("matched");
-        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
         let matched = WorkloadMatchedBaseline::new(96 * 4096, 5, RAW_BASELINE_SHAPE);
-        matched.measure_write_mb_per_s(&ceiling).unwrap();
-        matched.measure_read_mb_per_s(&ceiling).unwrap();
-        for (path, at) in matched.paths(&ceiling).zip([0, 8, 1000, 3000, 4095]) {
+        matched.measure_write_mb_per_s(&raw_io).unwrap();
+        matched.measure_read_mb_per_s(&raw_io).unwrap();
+        for (path, at) in matched.paths(&raw_io).zip([0, 8, 1000, 3000, 4095]) {
             let intact = fs::read(&path).unwrap();
             let (mut damaged, last) = (intact.clone(), intact.len() - 4096);
             damaged[last + at] ^= 1;
             fs::write(&path, damaged).unwrap();
-            let error = matched.measure_read_mb_per_s(&ceiling).unwrap_err();
+            let error = matched.measure_read_mb_per_s(&raw_io).unwrap_err();
             assert_eq!((error.step, &error.path), (Step::Read { position: last as u64 }, &path));
             fs::write(&path, intact).unwrap();
         }

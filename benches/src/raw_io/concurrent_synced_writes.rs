@@ -13,7 +13,7 @@ use corelog_io::sim::Rng;
 use super::buffers::BufferSlots;
 use super::ring::{Ring, WriteSync};
 use super::synced_writes::Method;
-use super::{Ceiling, CeilingError, Step, file};
+use super::{RawIo, RawIoError, Step, file};
 use crate::latency::Latency;
 
 /// The approximate size of the region that each slot overwrites cyclically.
@@ -73,13 +73,13 @@ pub struct ManySynced {
 
 /// Keeps `many.depth` synced writes in flight for `time`.
 pub(super) fn measure(
-    ceiling: &Ceiling,
+    raw_io: &RawIo,
     many: Many,
     time: Duration,
-) -> Result<ManySynced, CeilingError> {
-    let path = ceiling.synced_writes_file_path();
-    let mut ring = prepare_ring(ceiling, many)?;
-    let failed = |position, error| CeilingError::new(Step::Write { position }, &path, error);
+) -> Result<ManySynced, RawIoError> {
+    let path = raw_io.synced_writes_file_path();
+    let mut ring = prepare_ring(raw_io, many)?;
+    let failed = |position, error| RawIoError::new(Step::Write { position }, &path, error);
     let start = Instant::now();
     let mut slots =
         vec![
@@ -112,7 +112,7 @@ pub(super) fn measure(
                 slot.queue_next_write(&mut ring, done.buffer_slot, many);
             }
         }
-        ceiling.check_interrupt(&path)?;
+        raw_io.check_interrupt(&path)?;
     }
     Ok(ManySynced { per_s: latency.count() as f64 / start.elapsed().as_secs_f64(), latency })
 }
@@ -166,12 +166,12 @@ impl Many {
 
 /// Opens or creates the files, then writes and syncs all their blocks, so that the timed writes are
 /// overwrites.
-fn prepare_ring(ceiling: &Ceiling, many: Many) -> Result<Ring, CeilingError> {
+fn prepare_ring(raw_io: &RawIo, many: Many) -> Result<Ring, RawIoError> {
     let Many { layout, block, depth, .. } = many;
     let count = layout.file_count(depth);
     let bytes = many.total_file_bytes() / count as u64;
     let path = |number: usize| {
-        ceiling.synced_writes_file_path().with_extension(format!("{block}-{count}-{number}"))
+        raw_io.synced_writes_file_path().with_extension(format!("{block}-{count}-{number}"))
     };
     let files: Vec<File> = (0..count)
         .map(|number| {
@@ -184,9 +184,9 @@ fn prepare_ring(ceiling: &Ceiling, many: Many) -> Result<Ring, CeilingError> {
         .collect::<Result<_, _>>()?;
     let first = path(0);
     let slots = BufferSlots::new(depth, block)
-        .map_err(|error| CeilingError::new(Step::Map, &first, error))?;
+        .map_err(|error| RawIoError::new(Step::Map, &first, error))?;
     let mut ring = Ring::with_files(files, slots)
-        .map_err(|error| CeilingError::new(Step::Ring, &first, error))?;
+        .map_err(|error| RawIoError::new(Step::Ring, &first, error))?;
     for slot in 0..depth {
         Rng::new(slot as u64).fill(ring.idle_slot_mut(slot));
     }
@@ -195,7 +195,7 @@ fn prepare_ring(ceiling: &Ceiling, many: Many) -> Result<Ring, CeilingError> {
     }
     for (number, file) in ring.files().iter().enumerate() {
         let synced = file.sync_all();
-        synced.map_err(|error| CeilingError::new(Step::Sync, &path(number), error))?;
+        synced.map_err(|error| RawIoError::new(Step::Sync, &path(number), error))?;
     }
     Ok(ring)
 }
@@ -206,8 +206,8 @@ fn write_block_per_slot(
     many: Many,
     write_number: u64,
     path: &Path,
-) -> Result<(), CeilingError> {
-    let failed = |error| CeilingError::new(Step::Write { position: 0 }, path, error);
+) -> Result<(), RawIoError> {
+    let failed = |error| RawIoError::new(Step::Write { position: 0 }, path, error);
     for slot in 0..ring.slot_count() {
         ring.queue_write(slot, many.write_position(slot, write_number), WriteSync::Unsynced);
     }
@@ -226,31 +226,31 @@ mod tests {
 
     use super::*;
     use crate::interrupt::Interrupt;
-    use crate::place::tests::test_dir;
+    use crate::work_dir::tests::test_dir;
 
     #[test]
     fn concurrent_writers_write_only_their_own_blocks_with_any_layout_and_sync_method() {
         let dir = test_dir("synced-many");
-        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
         for block in [4096, 3 * 4096] {
             for layout in [Layout::Files, Layout::Regions] {
                 for method in [Method::Dsync, Method::LinkedFdatasync] {
                     let many = Many { layout, method, block, depth: 3 };
-                    let synced = ceiling.synced_many(many, Duration::from_millis(20)).unwrap();
+                    let synced = raw_io.synced_many(many, Duration::from_millis(20)).unwrap();
                     assert!(synced.per_s > 0.0 && synced.latency.count() >= 3);
-                    assert_blocks_match_slot_data(&ceiling, many);
+                    assert_blocks_match_slot_data(&raw_io, many);
                 }
             }
         }
     }
 
     /// Asserts that each slot's blocks contain that slot's data.
-    fn assert_blocks_match_slot_data(ceiling: &Ceiling, many: Many) {
+    fn assert_blocks_match_slot_data(raw_io: &RawIo, many: Many) {
         let Many { layout, block, depth, .. } = many;
         let bytes_per_slot = many.total_file_bytes() as usize / depth;
         let files = layout.file_count(depth);
         let path = |number: usize| {
-            ceiling.synced_writes_file_path().with_extension(format!("{block}-{files}-{number}"))
+            raw_io.synced_writes_file_path().with_extension(format!("{block}-{files}-{number}"))
         };
         let all: Vec<u8> = (0..files).flat_map(|number| fs::read(path(number)).unwrap()).collect();
         assert_eq!(all.len(), depth * bytes_per_slot);

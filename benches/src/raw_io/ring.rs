@@ -336,15 +336,15 @@ mod tests {
     use corelog_testkit::wait::{WAIT_TIMEOUT, poll_with_timeout};
 
     use super::*;
-    use crate::ceiling::BLOCK_BYTES;
-    use crate::ceiling::file;
-    use crate::place::tests::test_dir;
+    use crate::raw_io::BLOCK_BYTES;
+    use crate::raw_io::file;
+    use crate::work_dir::tests::test_dir;
 
     /// Returns a ring with two slots on a new file of 16 blocks, and the directory that holds the
     /// file.
-    fn test_ring(name: &str, register_buffers: bool) -> (Ring, crate::place::Place) {
+    fn test_ring(name: &str, register_buffers: bool) -> (Ring, crate::work_dir::WorkDir) {
         let dir = test_dir(name);
-        let path = dir.ceiling_dir().unwrap().join("file");
+        let path = dir.raw_io_dir().unwrap().join("file");
         let file = file::create_preallocated(&path, 16 * BLOCK_BYTES as u64).unwrap();
         let slots = BufferSlots::new(2, BLOCK_BYTES).unwrap();
         (Ring::with_options(vec![file], slots, register_buffers).unwrap(), dir)
@@ -418,7 +418,7 @@ mod tests {
         ring.submit(0).unwrap();
         ring.queue_write(1, BLOCK_BYTES as u64, WriteSync::Unsynced);
         drop(ring);
-        let bytes = fs::read(dir.ceiling_dir().unwrap().join("file")).unwrap();
+        let bytes = fs::read(dir.raw_io_dir().unwrap().join("file")).unwrap();
         assert_eq!(bytes[..BLOCK_BYTES], [7; BLOCK_BYTES]);
         assert_eq!(bytes[BLOCK_BYTES..2 * BLOCK_BYTES], [8; BLOCK_BYTES]);
     }

@@ -31,7 +31,7 @@ const MARKER_LINE_FOR_TEMPORARY_FILES: &str = "The files are temporary.\n";
 
 /// The working directory of a run. Dropping it removes the run's files, unless they are to be kept.
 #[derive(Debug)]
-pub struct Place {
+pub struct WorkDir {
     path: PathBuf,
     /// The open marker file, which holds the lock on the directory.
     locked_marker_file: File,
@@ -40,20 +40,20 @@ pub struct Place {
     earlier_run_notices: Vec<String>,
 }
 
-impl Place {
+impl WorkDir {
     /// Locks and clears `dir` for a run. If `dir` is None, creates a new directory in the current
     /// one.
-    pub fn take(dir: Option<&Path>, keep: bool) -> Result<Place, PlaceError> {
-        let Some(dir) = dir else { return Place::create_in(Path::new("."), keep) };
+    pub fn take(dir: Option<&Path>, keep: bool) -> Result<WorkDir, WorkDirError> {
+        let Some(dir) = dir else { return WorkDir::create_in(Path::new("."), keep) };
         let path = std::path::absolute(dir)
-            .map_err(|source| PlaceError::new(dir, WorkDirFailure::Create(source)))?;
+            .map_err(|source| WorkDirError::new(dir, WorkDirFailure::Create(source)))?;
         let mut leftovers = abandoned_dirs::remove_abandoned_dirs(dir);
         let created_directory = match fs::read_dir(&path) {
             Ok(mut entries) => {
                 let is_empty =
                     entries.all(|entry| entry.is_ok_and(|entry| is_created_by_file_system(&entry)));
                 if !is_empty && read_retention_from_marker_file(&path).is_none() {
-                    return Err(PlaceError::new(
+                    return Err(WorkDirError::new(
                         &path,
                         WorkDirFailure::NonEmptyWithoutMarkerFile {
                             earlier_run_notices: leftovers,
@@ -64,10 +64,10 @@ impl Place {
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 fs::create_dir_all(&path)
-                    .map_err(|source| PlaceError::new(&path, WorkDirFailure::Create(source)))?;
+                    .map_err(|source| WorkDirError::new(&path, WorkDirFailure::Create(source)))?;
                 true
             }
-            Err(source) => return Err(PlaceError::new(&path, WorkDirFailure::Read(source))),
+            Err(source) => return Err(WorkDirError::new(&path, WorkDirFailure::Read(source))),
         };
         if read_retention_from_marker_file(&path).is_some() {
             leftovers.push(format!("removed the files of an earlier run from {}", dir.display()));
@@ -77,21 +77,21 @@ impl Place {
 
     /// Creates and locks a new directory in `parent`, after removing any directories that killed
     /// runs left there.
-    pub(crate) fn create_in(parent: &Path, keep: bool) -> Result<Place, PlaceError> {
+    pub(crate) fn create_in(parent: &Path, keep: bool) -> Result<WorkDir, WorkDirError> {
         let leftovers = abandoned_dirs::remove_abandoned_dirs(parent);
         let dir = parent.join(abandoned_dirs::unique_dir_name());
         let path = std::path::absolute(&dir)
-            .map_err(|source| PlaceError::new(&dir, WorkDirFailure::Create(source)))?;
+            .map_err(|source| WorkDirError::new(&dir, WorkDirFailure::Create(source)))?;
         fs::create_dir(&path)
-            .map_err(|source| PlaceError::new(&path, WorkDirFailure::Create(source)))?;
+            .map_err(|source| WorkDirError::new(&path, WorkDirFailure::Create(source)))?;
         lock_and_write_marker_file(path, true, keep)?.prepare_for_run(leftovers)
     }
 
-    fn prepare_for_run(mut self, leftovers: Vec<String>) -> Result<Place, PlaceError> {
+    fn prepare_for_run(mut self, leftovers: Vec<String>) -> Result<WorkDir, WorkDirError> {
         self.earlier_run_notices = leftovers;
         self.remove_benchmark_data()?;
         self.write_keep_flag_to_marker_file()
-            .map_err(|source| PlaceError::new(&self.path, WorkDirFailure::Create(source)))?;
+            .map_err(|source| WorkDirError::new(&self.path, WorkDirFailure::Create(source)))?;
         Ok(self)
     }
 
@@ -111,26 +111,26 @@ impl Place {
     }
 
     /// Removes the data of all rounds and baselines.
-    pub(crate) fn remove_benchmark_data(&self) -> Result<(), PlaceError> {
+    pub(crate) fn remove_benchmark_data(&self) -> Result<(), WorkDirError> {
         remove_run_dirs(&self.path)
-            .map_err(|source| PlaceError::new(&self.path, WorkDirFailure::CleanUp(source)))
+            .map_err(|source| WorkDirError::new(&self.path, WorkDirFailure::CleanUp(source)))
     }
 
     /// Locks a directory that an earlier run kept, without changing its contents.
-    pub fn revisit(dir: &Path) -> Result<Place, PlaceError> {
+    pub fn revisit(dir: &Path) -> Result<WorkDir, WorkDirError> {
         let path = std::path::absolute(dir)
-            .map_err(|source| PlaceError::new(dir, WorkDirFailure::Read(source)))?;
+            .map_err(|source| WorkDirError::new(dir, WorkDirFailure::Read(source)))?;
         if read_retention_from_marker_file(&path).is_none() {
-            return Err(PlaceError::new(&path, WorkDirFailure::MarkerMissing));
+            return Err(WorkDirError::new(&path, WorkDirFailure::MarkerMissing));
         }
         lock_and_write_marker_file(path, false, true)
     }
 
     /// Returns the directory for the records that describe the kept files. Creates it if needed.
-    pub fn contents_dir(&self) -> Result<PathBuf, PlaceError> {
+    pub fn contents_dir(&self) -> Result<PathBuf, WorkDirError> {
         let path = self.path.join("contents");
         fs::create_dir_all(&path)
-            .map_err(|source| PlaceError::new(&path, WorkDirFailure::Create(source)))?;
+            .map_err(|source| WorkDirError::new(&path, WorkDirFailure::Create(source)))?;
         Ok(path)
     }
 
@@ -153,10 +153,10 @@ impl Place {
     }
 
     /// Returns the directory for the files of the raw I/O baseline. Creates it if needed.
-    pub fn ceiling_dir(&self) -> Result<PathBuf, PlaceError> {
+    pub fn raw_io_dir(&self) -> Result<PathBuf, WorkDirError> {
         let path = self.path.join("ceiling");
         fs::create_dir_all(&path)
-            .map_err(|source| PlaceError::new(&path, WorkDirFailure::Create(source)))?;
+            .map_err(|source| WorkDirError::new(&path, WorkDirFailure::Create(source)))?;
         Ok(path)
     }
 
@@ -166,19 +166,20 @@ impl Place {
     }
 
     /// Removes a round's data directory, unless it is to be kept.
-    pub fn remove_round(&self, round: u32) -> Result<(), PlaceError> {
+    pub fn remove_round(&self, round: u32) -> Result<(), WorkDirError> {
         if self.keeps_files_on_drop {
             return Ok(());
         }
         let path = self.round_dir(round);
-        remove_tree(&path).map_err(|source| PlaceError::new(&path, WorkDirFailure::CleanUp(source)))
+        remove_tree(&path)
+            .map_err(|source| WorkDirError::new(&path, WorkDirFailure::CleanUp(source)))
     }
 
     /// Syncs the file system, so that the next phase starts on an idle device. The previous phase's
     /// pending write-back, journalling and discards then do not count towards any measurement.
-    pub fn settle(&self) -> Result<(), PlaceError> {
+    pub fn settle(&self) -> Result<(), WorkDirError> {
         rustix::fs::syncfs(&self.locked_marker_file)
-            .map_err(|error| PlaceError::new(&self.path, WorkDirFailure::Flush(error.into())))
+            .map_err(|error| WorkDirError::new(&self.path, WorkDirFailure::Flush(error.into())))
     }
 
     /// Fails if the file system has less than `bytes` available. `flag_to_lower` is the flag, if
@@ -187,7 +188,7 @@ impl Place {
         &self,
         bytes: u64,
         flag_to_lower: Option<&'static str>,
-    ) -> Result<(), PlaceError> {
+    ) -> Result<(), WorkDirError> {
         let available = self.available()?;
         // Skip the check on file systems that report a total size of zero, such as ramfs and many
         // FUSE ones.
@@ -199,15 +200,15 @@ impl Place {
                 available_bytes: available,
                 cli_option_to_reduce: flag_to_lower,
             };
-            return Err(PlaceError::new(&self.path, reason));
+            return Err(WorkDirError::new(&self.path, reason));
         }
         Ok(())
     }
 
     /// Returns the number of bytes that are available on the file system.
-    pub fn available(&self) -> Result<u64, PlaceError> {
+    pub fn available(&self) -> Result<u64, WorkDirError> {
         let stat = fstatvfs(&self.locked_marker_file)
-            .map_err(|error| PlaceError::new(&self.path, WorkDirFailure::Read(error.into())))?;
+            .map_err(|error| WorkDirError::new(&self.path, WorkDirFailure::Read(error.into())))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
@@ -218,7 +219,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for WorkDir {
     fn drop(&mut self) {
         if self.keeps_files_on_drop {
             return;
@@ -253,8 +254,8 @@ fn lock_and_write_marker_file(
     path: PathBuf,
     created_directory: bool,
     keep: bool,
-) -> Result<Place, PlaceError> {
-    let failed = |source| PlaceError::new(&path, WorkDirFailure::Create(source));
+) -> Result<WorkDir, WorkDirError> {
+    let failed = |source| WorkDirError::new(&path, WorkDirFailure::Create(source));
     let mut marker = File::options()
         .read(true)
         .append(true)
@@ -263,16 +264,15 @@ fn lock_and_write_marker_file(
         .map_err(failed)?;
     match flock(&marker, FlockOperation::NonBlockingLockExclusive) {
         Err(rustix::io::Errno::WOULDBLOCK) => {
-            return Err(PlaceError::new(&path, WorkDirFailure::InUse));
+            return Err(WorkDirError::new(&path, WorkDirFailure::InUse));
         }
-        locked => {
-            locked.map_err(|error| PlaceError::new(&path, WorkDirFailure::Create(error.into())))?
-        }
+        locked => locked
+            .map_err(|error| WorkDirError::new(&path, WorkDirFailure::Create(error.into())))?,
     }
     if marker.metadata().map_err(failed)?.len() == 0 {
         marker.write_all(MARKER_TEXT.as_bytes()).map_err(failed)?;
     }
-    Ok(Place {
+    Ok(WorkDir {
         path,
         locked_marker_file: marker,
         created_directory,
@@ -325,7 +325,7 @@ fn read_retention_from_marker_file(dir: &Path) -> Option<WorkDirRetention> {
 
 /// The working directory cannot be used.
 #[derive(Debug)]
-pub struct PlaceError {
+pub struct WorkDirError {
     path: PathBuf,
     reason: WorkDirFailure,
 }
@@ -342,13 +342,13 @@ enum WorkDirFailure {
     NoSpace { needed_bytes: u64, available_bytes: u64, cli_option_to_reduce: Option<&'static str> },
 }
 
-impl PlaceError {
-    fn new(path: &Path, reason: WorkDirFailure) -> PlaceError {
-        PlaceError { path: path.to_owned(), reason }
+impl WorkDirError {
+    fn new(path: &Path, reason: WorkDirFailure) -> WorkDirError {
+        WorkDirError { path: path.to_owned(), reason }
     }
 }
 
-impl fmt::Display for PlaceError {
+impl fmt::Display for WorkDirError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
         match &self.reason {
@@ -391,7 +391,7 @@ impl fmt::Display for PlaceError {
     }
 }
 
-impl std::error::Error for PlaceError {
+impl std::error::Error for WorkDirError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match &self.reason {
             WorkDirFailure::Create(source)
@@ -412,8 +412,8 @@ pub(crate) mod tests {
 
     /// Creates a working directory under `target`, which is on a real file system that supports
     /// O_DIRECT.
-    pub(crate) fn test_dir(name: &str) -> Place {
-        Place::take(Some(&empty_dir(name).join("place")), false).unwrap()
+    pub(crate) fn test_dir(name: &str) -> WorkDir {
+        WorkDir::take(Some(&empty_dir(name).join("place")), false).unwrap()
     }
 
     /// Creates an empty directory in `target/tmp` for the test `name`.
@@ -435,15 +435,15 @@ pub(crate) mod tests {
     }
 
     /// Creates files and directories like those of a run.
-    fn create_run_files(work_dir: &Place) {
-        fs::write(work_dir.ceiling_dir().unwrap().join("sequential-0"), "x").unwrap();
+    fn create_run_files(work_dir: &WorkDir) {
+        fs::write(work_dir.raw_io_dir().unwrap().join("sequential-0"), "x").unwrap();
         fs::create_dir_all(work_dir.round_dir(3).join("streams")).unwrap();
     }
 
     #[test]
     fn an_absent_directory_is_created_and_removed_afterwards() {
         let path = empty_dir("place-absent").join("a/b");
-        let work_dir = Place::take(Some(&path), false).unwrap();
+        let work_dir = WorkDir::take(Some(&path), false).unwrap();
         create_run_files(&work_dir);
         assert_eq!(sorted_entry_names(&path), ["ceiling", MARKER_FILE_NAME, "round-3"]);
         drop(work_dir);
@@ -453,7 +453,7 @@ pub(crate) mod tests {
     #[test]
     fn an_existing_empty_directory_is_left_empty_after_the_run() {
         let path = empty_dir("place-empty");
-        let work_dir = Place::take(Some(&path), false).unwrap();
+        let work_dir = WorkDir::take(Some(&path), false).unwrap();
         create_run_files(&work_dir);
         drop(work_dir);
         assert!(sorted_entry_names(&path).is_empty());
@@ -463,7 +463,7 @@ pub(crate) mod tests {
     fn a_non_empty_directory_without_a_marker_file_is_refused_and_left_unchanged() {
         let path = empty_dir("place-foreign");
         fs::create_dir(path.join("round-1")).unwrap();
-        let error = Place::take(Some(&path), false).unwrap_err();
+        let error = WorkDir::take(Some(&path), false).unwrap_err();
         assert!(
             error.to_string().contains("not empty and not a corelog-bench directory"),
             "{error}"
@@ -473,7 +473,7 @@ pub(crate) mod tests {
         // A file with the marker's name but different contents is not a valid marker.
         fs::write(path.join(MARKER_FILE_NAME), "mine").unwrap();
         assert!(matches!(
-            Place::take(Some(&path), false).unwrap_err().reason,
+            WorkDir::take(Some(&path), false).unwrap_err().reason,
             WorkDirFailure::NonEmptyWithoutMarkerFile { .. }
         ));
         assert_eq!(fs::read_to_string(path.join(MARKER_FILE_NAME)).unwrap(), "mine");
@@ -484,7 +484,7 @@ pub(crate) mod tests {
         let path = empty_dir("place-file").join("file");
         fs::write(&path, "x").unwrap();
         assert!(matches!(
-            Place::take(Some(&path), false).unwrap_err().reason,
+            WorkDir::take(Some(&path), false).unwrap_err().reason,
             WorkDirFailure::Read(_)
         ));
     }
@@ -492,7 +492,7 @@ pub(crate) mod tests {
     #[test]
     fn reusing_a_work_directory_removes_the_previous_runs_files_but_not_unrelated_ones() {
         let path = empty_dir("place-kept");
-        let work_dir = Place::take(Some(&path), true).unwrap();
+        let work_dir = WorkDir::take(Some(&path), true).unwrap();
         create_run_files(&work_dir);
         work_dir.remove_round(3).unwrap();
         drop(work_dir);
@@ -500,7 +500,7 @@ pub(crate) mod tests {
 
         fs::create_dir(path.join("round-results")).unwrap();
         fs::write(path.join("round-table.txt"), "x").unwrap();
-        let work_dir = Place::take(Some(&path), false).unwrap();
+        let work_dir = WorkDir::take(Some(&path), false).unwrap();
         assert_eq!(
             sorted_entry_names(&path),
             [MARKER_FILE_NAME, "round-results", "round-table.txt"]
@@ -515,25 +515,25 @@ pub(crate) mod tests {
     #[test]
     fn files_kept_for_investigation_survive_the_next_run() {
         let parent = empty_dir("place-evidence");
-        let mut work_dir = Place::create_in(&parent, false).unwrap();
+        let mut work_dir = WorkDir::create_in(&parent, false).unwrap();
         create_run_files(&work_dir);
         work_dir.keep_evidence();
         let evidence = work_dir.round_dir(3);
         drop(work_dir);
-        Place::create_in(&parent, false).unwrap();
+        WorkDir::create_in(&parent, false).unwrap();
         assert!(evidence.exists());
     }
 
     #[test]
     fn a_directory_in_use_by_another_run_is_refused() {
         let path = empty_dir("place-locked");
-        let work_dir = Place::take(Some(&path), false).unwrap();
+        let work_dir = WorkDir::take(Some(&path), false).unwrap();
         assert!(matches!(
-            Place::take(Some(&path), false).unwrap_err().reason,
+            WorkDir::take(Some(&path), false).unwrap_err().reason,
             WorkDirFailure::InUse
         ));
         drop(work_dir);
-        Place::take(Some(&path), false).unwrap();
+        WorkDir::take(Some(&path), false).unwrap();
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use corelog_io::sim::Rng;
 
 use super::ring::{Ring, WriteSync};
-use super::{BLOCK_BYTES, BufferSlots, Ceiling, CeilingError, Shape, Step, file, parallel};
+use super::{BLOCK_BYTES, BufferSlots, RawIo, RawIoError, Shape, Step, file, parallel};
 
 const QUEUE_DEPTH: usize = 32;
 /// The number of blocks in each ring's file.
@@ -28,29 +28,25 @@ pub(crate) struct Iops {
 impl Iops {
     /// Measures read and write IOPS. This overwrites the sequential baseline's files, and then
     /// removes them.
-    pub(crate) fn measure(ceiling: &Ceiling, rings: usize) -> Result<Iops, CeilingError> {
+    pub(crate) fn measure(raw_io: &RawIo, rings: usize) -> Result<Iops, RawIoError> {
         let bytes = (rings * BLOCKS_PER_FILE * BLOCK_BYTES) as u64;
-        ceiling.write_once(bytes, Shape { block: 1 << 20, depth: 2, rings })?;
+        raw_io.write_once(bytes, Shape { block: 1 << 20, depth: 2, rings })?;
         let iops = Iops {
-            reads_per_s: measure_requests_per_s(ceiling, rings, false)?,
-            writes_per_s: measure_requests_per_s(ceiling, rings, true)?,
+            reads_per_s: measure_requests_per_s(raw_io, rings, false)?,
+            writes_per_s: measure_requests_per_s(raw_io, rings, true)?,
         };
-        ceiling.remove_files(rings)?;
+        raw_io.remove_files(rings)?;
         Ok(iops)
     }
 }
 
-fn measure_requests_per_s(
-    ceiling: &Ceiling,
-    rings: usize,
-    writes: bool,
-) -> Result<f64, CeilingError> {
-    let paths: Vec<_> = (0..rings).map(|ring| ceiling.sequential_file_path(ring)).collect();
+fn measure_requests_per_s(raw_io: &RawIo, rings: usize, writes: bool) -> Result<f64, RawIoError> {
+    let paths: Vec<_> = (0..rings).map(|ring| raw_io.sequential_file_path(ring)).collect();
     let total = AtomicU64::new(0);
     parallel::run_jobs(
         &paths,
         |path| {
-            let failed = |step| move |error| CeilingError::new(step, path, error);
+            let failed = |step| move |error| RawIoError::new(step, path, error);
             let slots = BufferSlots::new(QUEUE_DEPTH, BLOCK_BYTES).map_err(failed(Step::Map))?;
             let mut ring =
                 Ring::new(file::open_existing_direct(path)?, slots).map_err(failed(Step::Ring))?;
@@ -58,11 +54,11 @@ fn measure_requests_per_s(
             Ok(ring)
         },
         |path, ring| {
-            let failed = |error| CeilingError::new(Step::Ring, path, error);
+            let failed = |error| RawIoError::new(Step::Ring, path, error);
             let mut idle: Vec<usize> = (0..QUEUE_DEPTH).collect();
             let (start, mut block, mut count) = (Instant::now(), 0, 0);
             while start.elapsed() < WARM_UP_TIME + MEASURED_TIME {
-                ceiling.check_interrupt(path)?;
+                raw_io.check_interrupt(path)?;
                 for slot in idle.drain(..) {
                     block = (block + STRIDE_BLOCKS) % BLOCKS_PER_FILE;
                     let position = (block * BLOCK_BYTES) as u64;

@@ -13,7 +13,7 @@ use corelog_io::sim::Rng;
 
 use super::buffers::{BLOCK_BYTES, BufferSlots};
 use super::ring::{Ring, WriteSync};
-use super::{Ceiling, CeilingError, Step, file};
+use super::{RawIo, RawIoError, Step, file};
 use crate::latency::Latency;
 
 /// The file's size in blocks. Writes wrap around at its end.
@@ -89,11 +89,11 @@ impl Synced {
 }
 
 pub(super) fn measure_latencies(
-    ceiling: &Ceiling,
+    raw_io: &RawIo,
     samples: u32,
     budget: Duration,
-) -> Result<Synced, CeilingError> {
-    let path = ceiling.synced_writes_file_path();
+) -> Result<Synced, RawIoError> {
+    let path = raw_io.synced_writes_file_path();
     let mut ring = prepare_ring(&path)?;
     let mut synced = Synced::default();
     let begun = Instant::now();
@@ -101,7 +101,7 @@ pub(super) fn measure_latencies(
     let mut taken = 0;
     while taken < samples && (taken < SAMPLES_MIN || begun.elapsed() < budget) {
         let turn = SAMPLES_BEFORE_METHOD_SWITCH.min(samples - taken);
-        for &method in ceiling.sync_methods() {
+        for &method in raw_io.sync_methods() {
             let into = match method {
                 Method::Dsync => &mut synced.dsync,
                 Method::LinkedFdatasync => &mut synced.linked,
@@ -111,9 +111,9 @@ pub(super) fn measure_latencies(
                 block += 1;
                 let start = Instant::now();
                 write_durably(&mut ring, position, method)
-                    .map_err(|error| CeilingError::new(Step::Write { position }, &path, error))?;
+                    .map_err(|error| RawIoError::new(Step::Write { position }, &path, error))?;
                 into.record(start.elapsed());
-                ceiling.check_interrupt(&path)?;
+                raw_io.check_interrupt(&path)?;
             }
         }
         taken += turn;
@@ -123,7 +123,7 @@ pub(super) fn measure_latencies(
 
 /// Opens the file with a ring of depth 1. On first use, creates the file and writes and syncs all
 /// its blocks.
-fn prepare_ring(path: &Path) -> Result<Ring, CeilingError> {
+fn prepare_ring(path: &Path) -> Result<Ring, RawIoError> {
     let is_new = !path.exists();
     let file = if is_new {
         file::create_preallocated(path, FILE_BLOCKS * BLOCK_BYTES as u64)?
@@ -131,17 +131,17 @@ fn prepare_ring(path: &Path) -> Result<Ring, CeilingError> {
         file::open_existing_direct(path)?
     };
     let slots = BufferSlots::new(1, BLOCK_BYTES)
-        .map_err(|error| CeilingError::new(Step::Map, path, error))?;
+        .map_err(|error| RawIoError::new(Step::Map, path, error))?;
     let mut ring =
-        Ring::new(file, slots).map_err(|error| CeilingError::new(Step::Ring, path, error))?;
+        Ring::new(file, slots).map_err(|error| RawIoError::new(Step::Ring, path, error))?;
     Rng::new(0).fill(ring.idle_slot_mut(0));
     if is_new {
         for position in (0..FILE_BLOCKS).map(|block| block * BLOCK_BYTES as u64) {
             write_and_wait(&mut ring, position, WriteSync::Unsynced)
-                .map_err(|error| CeilingError::new(Step::Write { position }, path, error))?;
+                .map_err(|error| RawIoError::new(Step::Write { position }, path, error))?;
         }
         let synced = ring.files()[0].sync_all();
-        synced.map_err(|error| CeilingError::new(Step::Sync, path, error))?;
+        synced.map_err(|error| RawIoError::new(Step::Sync, path, error))?;
     }
     Ok(ring)
 }
@@ -176,19 +176,19 @@ mod tests {
 
     use super::*;
     use crate::interrupt::Interrupt;
-    use crate::place::tests::test_dir;
+    use crate::work_dir::tests::test_dir;
 
     #[test]
     fn each_supported_sync_method_yields_the_requested_number_of_samples() {
         let dir = test_dir("synced");
-        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
         for samples in [1, 30] {
-            let synced = ceiling.synced_once(samples, Duration::from_secs(60)).unwrap();
-            let has_dsync = ceiling.sync_methods().contains(&Method::Dsync);
+            let synced = raw_io.synced_once(samples, Duration::from_secs(60)).unwrap();
+            let has_dsync = raw_io.sync_methods().contains(&Method::Dsync);
             assert_eq!(synced.dsync.count(), u64::from(samples) * u64::from(has_dsync));
             assert_eq!(synced.linked.count(), u64::from(samples));
         }
-        let bytes = fs::read(ceiling.synced_writes_file_path()).unwrap();
+        let bytes = fs::read(raw_io.synced_writes_file_path()).unwrap();
         assert_eq!(bytes.len() as u64, FILE_BLOCKS * BLOCK_BYTES as u64);
         for (number, block) in bytes.chunks(BLOCK_BYTES).enumerate() {
             assert_eq!(block[..8], ((number * BLOCK_BYTES) as u64).to_le_bytes());
@@ -198,8 +198,8 @@ mod tests {
     #[test]
     fn an_exhausted_time_budget_still_yields_the_minimum_samples() {
         let dir = test_dir("synced-budget");
-        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
-        let synced = ceiling.synced_once(1_000_000, Duration::ZERO).unwrap();
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let synced = raw_io.synced_once(1_000_000, Duration::ZERO).unwrap();
         assert_eq!(synced.linked.count(), u64::from(SAMPLES_BEFORE_METHOD_SWITCH));
     }
 
