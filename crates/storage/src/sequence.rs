@@ -49,8 +49,12 @@ impl Run {
         self.number
     }
 
-    /// Ends the run, unless an earlier error has.
+    /// Ends the run, unless an earlier error has. A conflict does not end it, so that a writer that
+    /// repeats its batches continues after those that are stored already.
     pub fn fail(&self, error: &AppendError) {
+        if matches!(error, AppendError::Conflict(_)) {
+            return;
+        }
         let mut cause = self.state.cause.lock().unwrap_or_else(PoisonError::into_inner);
         if self.state.first_intact_run.fetch_max(self.number + 1, Ordering::AcqRel) <= self.number {
             *cause = Some(error.clone());

@@ -3,6 +3,7 @@
 mod backwards;
 mod fetch_budget;
 mod merged;
+mod truncation;
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -18,7 +19,7 @@ use corelog_format::FormatError;
 use corelog_shard::{
     Call, ControlError, Messages, PartitionId, PollCall, PollError, Record, Records, ShardThread,
 };
-use corelog_storage::{From as Start, LogBounds, PollQuery};
+use corelog_storage::{From as Start, LogBounds, PollQuery, TruncationWatch};
 use futures_core::{FusedStream, Stream};
 use futures_timer::Delay;
 
@@ -60,6 +61,17 @@ pub enum TailError {
         /// The deleted offsets. Their end was the first stored message, where a new tail can start.
         missed: Range<u64>,
     },
+    /// The log was truncated below the tail's position, so the offsets that it has passed may now
+    /// belong to other messages.
+    #[error(
+        "{partition} was truncated to offset {end}, below this reader's position; read again from there"
+    )]
+    Truncated {
+        /// The partition.
+        partition: PartitionId,
+        /// The first offset that was deleted.
+        end: u64,
+    },
     /// A poll failed. After damage, the error has the offset at which a new tail can start.
     #[error("{0}")]
     Poll(#[from] PollError),
@@ -81,7 +93,7 @@ pub enum TailError {
 /// | `Busy` | it retries after a pause of 1 to 100 ms |
 /// | its start is deleted already | it begins at the first stored message |
 /// | the engine closes | the stream ends |
-/// | retention or a trim overtakes it; deletion, purge, damage or another failure | it yields one [`TailError`] and ends |
+/// | retention or a trim overtakes it; a truncation below its position; deletion, purge, damage or another failure | it yields one [`TailError`] and ends |
 #[must_use = "a tail reads nothing until its messages are taken"]
 pub struct Tail {
     client: Client,
@@ -89,6 +101,9 @@ pub struct Tail {
     /// Changes when the partition is purged or re-created.
     incarnation: Option<u64>,
     query: PollQuery,
+    truncations: TruncationWatch,
+    /// The count of `truncations` that the position and the fetched messages allow for.
+    known_truncations: u64,
     /// No message from this offset on is returned.
     end_offset: u64,
     /// The visible end when the tail was created. `None` until the shard has reported it.
@@ -173,6 +188,8 @@ impl Tail {
         let mut query = PollQuery::from(start);
         query.max_messages = query.max_messages.max(1);
         Tail {
+            truncations: client.shard_client.watch_truncations(partition),
+            known_truncations: 0,
             client,
             partition,
             incarnation,
@@ -402,6 +419,9 @@ impl Tail {
     /// Returns the next message if it has been fetched already.
     #[inline]
     fn next_fetched(&mut self) -> Option<Result<Record, FormatError>> {
+        if self.truncations.count() != self.known_truncations {
+            return None;
+        }
         match &mut self.backwards {
             Some(backwards) => backwards.next_fetched().map(Ok),
             None => self.next_buffered(),
@@ -421,7 +441,7 @@ impl Tail {
         next
     }
 
-    fn poll_next_record(
+    fn poll_in_direction(
         &mut self,
         cx: &mut Context<'_>,
     ) -> task::Poll<Result<Option<Record>, TailError>> {

@@ -159,7 +159,9 @@ fn submit(
         topic.lane.expect_early_ack();
     }
     let (client, queue) = (binding.append_client(), binding.overflow_queue(id));
-    let position = offset.map(|offset| Position { incarnation: topic.lane.incarnation, offset });
+    let position = offset.map(|offset| {
+        (Position { incarnation: topic.lane.incarnation, offset }, topic.lane.truncations.clone())
+    });
     let prepared = client.prepare_append(id, messages, topic.ack, run, position)?;
     let attempt = if queue.is_idle() { prepared.try_send(client) } else { Attempt::Busy(prepared) };
     let prepared = match attempt {

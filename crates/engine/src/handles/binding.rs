@@ -118,7 +118,10 @@ impl Binding {
                 self.incarnations.get(number as usize).copied().or_else(added_since)
             });
             let failures = Arc::clone(&self.clients.dropped_failures);
-            Arc::new(Lane::new(target, self.subject(partition), incarnation.unwrap_or(0), failures))
+            let watch = |number| self.append_client().watch_truncations(self.partition_id(number));
+            let truncations = partition.map(watch).unwrap_or_default();
+            let subject = self.subject(partition);
+            Arc::new(Lane::new(target, subject, incarnation.unwrap_or(0), truncations, failures))
         };
         let mut lanes = self.lanes_by_partition.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(lanes.entry(partition).or_insert_with(new))

@@ -1,10 +1,12 @@
 //! A named consumer's stored position.
 
+use std::collections::HashMap;
 use std::future::ready;
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 
 use corelog_format::Identifier;
-use corelog_storage::ConsumerKey;
+use corelog_io::counted::Mutex;
+use corelog_storage::{ConsumerKey, TruncationWatch};
 
 use super::{Pending, Reader, Topic};
 use crate::error::TopicError;
@@ -29,11 +31,15 @@ pub struct Consumer {
     name: Arc<str>,
     /// A consumer is a group in the catalog, whose ids are unique and never reused.
     group_id: u32,
+    /// For each partition, the truncations that the latest reader has not adjusted to.
+    watches: Arc<Mutex<Watches>>,
 }
+
+type Watches = HashMap<Option<u32>, TruncationWatch>;
 
 impl Consumer {
     pub(super) fn new(topic: Topic, name: Arc<str>, group_id: u32) -> Consumer {
-        Consumer { topic, name, group_id }
+        Consumer { topic, name, group_id, watches: Arc::default() }
     }
 
     /// Finds or creates the consumer `name`, which holds retention in the partition of `topic`, or
@@ -65,7 +71,8 @@ impl Consumer {
     /// Reads the messages after the last committed one, or all messages if none was committed. Later
     /// commits do not affect the reader.
     pub fn read(&self) -> Reader {
-        Reader::new(&self.topic, Poll::first(), u64::MAX, |partition| {
+        Reader::new(&self.topic, Poll::first(), u64::MAX, |partition, tail| {
+            self.watches().insert(partition.lane.target.partition, tail.truncations().clone());
             Some(self.in_partition(partition.clone()).offset_after_commit())
         })
     }
@@ -78,15 +85,19 @@ impl Consumer {
     ///
     /// # Errors
     /// `OutOfRange` if there is no message at `offset` yet, `TooMany` if 10,000 other consumers have
-    /// committed in this partition, and the other errors of [`Client::store_offset`](crate::Client::store_offset).
+    /// committed in this partition, `Truncated` if the message was [truncated](Topic::truncate) after the
+    /// consumer's latest reader had passed it, and the other errors of [`Client::store_offset`](crate::Client::store_offset).
     pub fn commit(&self, offset: u64) -> Pending<()> {
         let ack = self.topic.ack;
-        match self.key() {
-            Ok(key) => self
-                .topic
-                .request(move |client, id| client.store_offset(id, key, offset, ack), drop),
-            Err(error) => self.topic.failed(error),
-        }
+        let key = match self.key() {
+            Ok(key) => key,
+            Err(error) => return self.topic.failed(error),
+        };
+        let watch = self.watches().get(&self.topic.lane.target.partition).cloned();
+        let store = move |client: &corelog_shard::Client, id| {
+            client.store_offset_unless_truncated(id, key, offset, ack, watch.clone())
+        };
+        self.topic.request(store, drop)
     }
 
     /// Like [`Consumer::commit`] for the offset of `record`, in the partition that it was read from.
@@ -116,7 +127,11 @@ impl Consumer {
     }
 
     fn in_partition(&self, partition: Topic) -> Consumer {
-        Consumer::new(partition, Arc::clone(&self.name), self.group_id)
+        Consumer { topic: partition, ..self.clone() }
+    }
+
+    fn watches(&self) -> MutexGuard<'_, Watches> {
+        self.watches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the offset after the last committed one, or 0.

@@ -16,7 +16,7 @@ use std::thread::{self, ThreadId};
 
 use corelog_io::counted::Mutex;
 use corelog_shard::AppendError;
-use corelog_storage::{Run, Sequence};
+use corelog_storage::{Run, Sequence, TruncationWatch};
 
 use crate::api::dropped_failures::{AppendTarget, DroppedFailures};
 use crate::error::TopicError;
@@ -32,6 +32,8 @@ pub(super) struct Lane {
     /// The partition's incarnation when the handle was made, or 0 if no partition is selected.
     pub(super) incarnation: u64,
     pub(super) sequence: Sequence,
+    /// The truncations by other handles since this one last read the log's bounds.
+    pub(super) truncations: TruncationWatch,
     dropped_failures: Arc<DroppedFailures>,
     /// Whether `state.refusals` has an entry.
     has_refusals: AtomicBool,
@@ -64,6 +66,7 @@ impl Lane {
         target: AppendTarget,
         subject: Arc<str>,
         incarnation: u64,
+        truncations: TruncationWatch,
         dropped_failures: Arc<DroppedFailures>,
     ) -> Lane {
         Lane {
@@ -72,6 +75,7 @@ impl Lane {
             subject,
             incarnation,
             sequence: Sequence::default(),
+            truncations,
             dropped_failures,
             has_refusals: AtomicBool::new(false),
             has_early_acks: AtomicBool::new(false),
@@ -185,8 +189,7 @@ impl Origin {
     }
 }
 
-/// A conflict does not end its run: a writer that repeats its batches continues after those that are
-/// stored already.
+/// A conflict does not end its run: see [`Run::fail`].
 fn is_conflict(error: &AppendError) -> bool {
     matches!(error, AppendError::Conflict { .. })
 }

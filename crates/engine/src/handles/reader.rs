@@ -25,7 +25,8 @@ use crate::{Error, Poll, Result};
 ///
 /// It ends at the message that was the last when it was created, unless it [follows](Reader::follow)
 /// the log. It passes losses that an operator has accepted. If retention or a trim deletes messages
-/// before it fetches them, it fails with [`TailError::Overtaken`]. After any error, such as damage or
+/// before it fetches them, it fails with [`TailError::Overtaken`], and after a
+/// [truncation](Topic::truncate) below its position with [`TailError::Truncated`]. After any error, such as damage or
 /// the deletion of the topic, it ends.
 ///
 /// A reader of several partitions keeps the order within each, but not among them;
@@ -64,11 +65,12 @@ impl Reader {
         topic: &Topic,
         start: Poll,
         end_offset: u64,
-        request_start: impl Fn(&Topic) -> Option<Pending<u64>>,
+        request_start: impl Fn(&Topic, &Tail) -> Option<Pending<u64>>,
     ) -> Reader {
         let begin = |partition: &Topic| {
             let tail = partition.tail(start, end_offset)?;
-            Ok((tail, (request_start(partition), partition.bounds(|bounds| bounds))))
+            let requests = (request_start(partition, &tail), partition.bounds(|bounds| bounds));
+            Ok((tail, requests))
         };
         let begun: Result<(Vec<_>, Vec<_>)> =
             topic.covered_partitions().and_then(|all| all.iter().map(begin).collect());

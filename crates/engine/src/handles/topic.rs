@@ -17,7 +17,8 @@ use super::{Consumer, Pending, Reader};
 use crate::api::tail::Tail;
 use crate::catalog::{PartitionIncarnation, partition_for_key};
 use crate::error::TopicError;
-use crate::{Error, Poll, Record, Result, TopicConfig, TopicUpdate};
+use crate::topic::TopicUpdate;
+use crate::{Error, Poll, Record, Result, TopicConfig};
 
 /// A handle for one topic, from [`Engine::topic`](crate::Engine::topic). It is cheap to clone, `Send`
 /// and `Sync`.
@@ -100,7 +101,8 @@ impl Topic {
     /// # Errors
     /// [`Conflict`](crate::error::AppendError::Conflict) with the actual end of the log. All messages
     /// before that end have reached the handle's level. `Replaced` if the topic was purged after the
-    /// engine returned the handle. Also the errors of `append_all`.
+    /// engine returned the handle. `Truncated` after another handle has [truncated](Topic::truncate) the
+    /// log at or below `offset`, until this one reads the log or its offsets again. Also the errors of `append_all`.
     pub fn append_at(
         &self,
         offset: u64,
@@ -271,12 +273,15 @@ impl Topic {
         ))
     }
 
-    /// Limits the topic to about `bytes`, at least 1 MiB, by deleting its oldest segments; `None` removes
-    /// the limit. Messages that a [`Consumer`] has yet to commit are kept.
+    /// Limits the topic to about `bytes` by deleting its oldest segments; `None` removes the limit.
+    /// Messages that a [`Consumer`] has yet to commit are kept.
     ///
-    /// The limit is stored, and divided equally among the partitions. It selects segments of an eighth
-    /// of a partition's share, from 1 MiB to 1 GiB, unless the topic was created with a segment size.
+    /// The limit is stored, and divided equally among the partitions. It selects segments of at most an
+    /// eighth of a partition's share, or 256 KiB, unless the topic was created with a segment size.
     /// Existing segments keep their size, so a large one stays until a newer one is full.
+    ///
+    /// # Errors
+    /// `Option` with `LimitTooLow` below 1 MiB per partition. It names the least possible limit.
     pub fn set_max_bytes(&self, bytes: impl Into<Option<u64>>) -> Pending<()> {
         self.alter(TopicUpdate::new().size_limit_and_segments(bytes.into()))
     }
@@ -397,11 +402,14 @@ impl Topic {
     }
 
     pub(super) fn bounds<T: Send + 'static>(&self, finish: fn(LogBounds) -> T) -> Pending<T> {
-        match has_unawaited_changes() {
+        let truncations = self.lane.truncations.clone();
+        let known_count = truncations.count();
+        let bounds = match has_unawaited_changes() {
             true => self.request(corelog_shard::Client::bounds_after_appends, finish),
             // This does not wait for the appends of other threads. A visible end of 0 changes nothing.
             false => self.request(|client, id| client.set_visible(id, 0), finish),
-        }
+        };
+        self.pending(async move { bounds.await.inspect(|_| truncations.acknowledge(known_count)) })
     }
 
     fn alter(&self, update: TopicUpdate) -> Pending<()> {
@@ -431,7 +439,7 @@ impl Topic {
     }
 
     fn read_from(&self, start: Poll, end_offset: u64) -> Reader {
-        Reader::new(self, start, end_offset, |_| None)
+        Reader::new(self, start, end_offset, |_, _| None)
     }
 }
 

@@ -193,7 +193,7 @@ fn a_topic_with_several_partitions_needs_a_selection() {
     let config = TopicConfig { partitions: 3, enforce_fsync: true, ..TopicConfig::default() };
     engine.topic_with("shop", "carts", config).wait().unwrap();
     let carts = engine.topic("shop", "carts").unwrap();
-    for error in [carts.append("x").wait().err(), carts.read(..).next().unwrap().err()] {
+    for error in [carts.append("x").wait().err(), carts.get(0).wait().err()] {
         assert!(error.unwrap().to_string().contains("has 3 partitions; select one"));
     }
     assert!(carts.partition(3).unwrap_err().to_string().contains("no partition 3"));
@@ -201,8 +201,8 @@ fn a_topic_with_several_partitions_needs_a_selection() {
     let error = engine.topic_with("shop", "empty", empty).wait().unwrap().append("x").wait();
     assert!(error.unwrap_err().to_string().contains("no partition 0: it has 0"));
     for key in ["anna", "ben", "cy", "di", "ed"] {
-        let key_for_broker = corelog::format::MessagesKey::new(key.as_bytes()).unwrap();
-        let partitioning = corelog::format::Partitioning::MessagesKey(key_for_broker);
+        let key_for_broker = corelog::internal::format::MessagesKey::new(key.as_bytes()).unwrap();
+        let partitioning = corelog::internal::format::Partitioning::MessagesKey(key_for_broker);
         let expected = engine.client().catalog().route("shop", "carts", &partitioning).unwrap();
         carts.partition_for(key).unwrap().append(key).wait().unwrap();
         let last = carts.partition(expected.partition).unwrap().read_last(1).next().unwrap();
@@ -218,7 +218,8 @@ fn a_topic_with_several_partitions_needs_a_selection() {
 #[test]
 fn consumers_whose_names_have_the_same_hash_keep_their_own_positions_across_a_restart() {
     let (dir, names) = (fresh_dir("handle_consumers"), ["device-41588", "device-193075"]);
-    let [first, second] = names.map(|name| corelog::format::checksum::xxh32(name.as_bytes()));
+    let [first, second] =
+        names.map(|name| corelog::internal::format::checksum::xxh32(name.as_bytes()));
     assert_eq!(first, second);
     {
         let engine = Engine::open(&dir).unwrap();

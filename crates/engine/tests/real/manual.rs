@@ -40,17 +40,18 @@ mod job_queue_example {
 
 #[rustfmt::skip]
 mod exactly_once_example {
-    use corelog::{Ack, BatchBuilder, Engine, Message, Position, error::AppendError::Conflict};
+    use corelog::{Engine, error::AppendError::Conflict};
 
     fn main() -> corelog::Result<()> {
         let engine = Engine::open("log")?;
-        let (client, bills) = (engine.client(), engine.topic("shop", "bills")?.id()?);
-        let incarnation = client.catalog().incarnation(bills).expect("it exists");
+        let bills = engine.topic("shop", "bills")?;
         for (offset, bill) in (0..).zip(["rent", "water"]) {
-            let batch = BatchBuilder::build([Message::new(bill.as_bytes())])?;
-            match client.append_if(bills, Position { incarnation, offset }, batch, Ack::Durable).wait() {
-                Err(Conflict { end }) if end > offset => println!("{bill} was stored before"),
-                result => println!("{bill} has offset {}", result?.base_offset),
+            match bills.append_at(offset, [bill]).wait() {
+                Ok(offsets) => println!("{bill} has offset {}", offsets.start),
+                Err(error) => match error.downcast_ref() {
+                    Some(Conflict { end }) if *end > offset => println!("{bill} was stored before"),
+                    _ => return Err(error),
+                },
             }
         }
         Ok(())

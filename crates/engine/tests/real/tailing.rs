@@ -6,9 +6,8 @@ use std::task::{Context, Waker};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use corelog::calls::{BlockingTail, Stream, Tail};
 use corelog::error::{PollError, TailError, storage};
-use corelog::stats::ShardStats;
+use corelog::internal::{BlockingTail, ShardStats, Stream, Tail};
 use corelog::{Ack, Client, Engine, Limits, PartitionId, Poll, TopicConfig};
 use corelog_testkit::wait::until;
 use futures_lite::future::block_on;
@@ -126,11 +125,12 @@ fn a_tailing_reader_backs_off_and_retries_while_its_polls_are_refused_as_busy() 
     append_and_get_timestamp(&client, 2);
     let blocker = client.poll(PARTITION, Poll::offset(99).max_wait(Duration::from_secs(600)));
     let (start, mut tail) = (Instant::now(), client.tail(PARTITION, Poll::first()).into_iter());
-    let reader = thread::spawn(move || take_offsets(&mut tail, 2));
-    until("it was refused repeatedly", || shard_stats(&client).refused, |refused| *refused >= 9);
+    let reader = thread::spawn(move || take_offsets(&mut tail, 3));
+    until("it was refused repeatedly", || shard_stats(&client).refused, |refused| *refused >= 10);
     assert!(start.elapsed() >= Duration::from_millis(200), "eight pauses take 227 ms");
     drop(blocker);
-    assert_eq!(reader.join().unwrap(), [0, 1]);
+    append_and_get_timestamp(&client, 1);
+    assert_eq!(reader.join().unwrap(), [0, 1, 2]);
 }
 
 #[test]

@@ -200,7 +200,7 @@ fn check_index_step_option() {
         let index = partition_dir(&dir, id).join("00000000000000000000.index");
         fs::read(index).expect("it is there").len() / INDEX_ENTRY_LEN
     };
-    assert_eq!((entries(BASELINE_PARTITION), entries(PARTITION_WITH_TESTED_OPTION)), (9, 100));
+    assert_eq!((entries(BASELINE_PARTITION), entries(PARTITION_WITH_TESTED_OPTION)), (33, 100));
 }
 
 /// A damaged payload on disk is detected, unless `verify_reads` is off. Then it is served

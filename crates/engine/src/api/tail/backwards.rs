@@ -44,6 +44,16 @@ impl Backwards {
         self.fetched.pop_back()
     }
 
+    pub(super) fn put_back(&mut self, record: Record) {
+        self.fetched.push_back(record);
+    }
+
+    /// The end of the offsets that have yet to be returned, once reading has begun.
+    pub(super) fn position(&self) -> Option<u64> {
+        let fetched_end = self.fetched.back().map(|record| record.offset() + 1);
+        fetched_end.or(self.unread.as_ref().map(|unread| unread.end))
+    }
+
     pub(super) fn poll_next(
         &mut self,
         tail: &mut Tail,
