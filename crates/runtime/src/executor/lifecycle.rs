@@ -8,7 +8,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::mpsc;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
 
 use super::affinity;
 use super::clock::RealClock;
@@ -29,7 +28,9 @@ use crate::fs::writer::WriteOptions;
 use crate::glommio::executor::GlommioExecutor;
 use crate::glommio::watchdog::Heartbeat;
 use crate::io_thread_limits::IoThreadLimits;
+use crate::memory::buffer::RealBytes;
 use crate::memory::huge_pages::PoolPages;
+use crate::memory::lease::Leases;
 use crate::platform::RealPlatform;
 use crate::runtime_selection::Runtime;
 use crate::start_error::StartError;
@@ -90,17 +91,23 @@ struct PreparedShard<E> {
 /// The message that a shard thread sends before it waits for the start signal.
 pub(crate) type StartupResult = Result<ShardProperties, StartError>;
 
+/// The leases of a shard, once it has run. Only its thread can free their memory.
+pub(crate) type RemainingLeases = Option<Rc<Leases<RealBytes>>>;
+
 /// The body of a shard thread.
 pub(crate) fn run_shard(
     setup: ShardSetup,
     ready: &mpsc::Sender<StartupResult>,
     start: &mpsc::Receiver<()>,
     main: &ShardMain,
+    leases: &mut RemainingLeases,
 ) -> ShardExit {
     match setup.options.runtime {
-        Runtime::Glommio => run_shard_on_executor::<GlommioExecutor>(setup, ready, start, main),
+        Runtime::Glommio => {
+            run_shard_on_executor::<GlommioExecutor>(setup, ready, start, main, leases)
+        }
         Runtime::Ring | Runtime::Epoll => {
-            run_shard_on_executor::<RingExecutor>(setup, ready, start, main)
+            run_shard_on_executor::<RingExecutor>(setup, ready, start, main, leases)
         }
     }
 }
@@ -110,6 +117,7 @@ fn run_shard_on_executor<E: Executor>(
     ready: &mpsc::Sender<StartupResult>,
     start: &mpsc::Receiver<()>,
     main: &ShardMain,
+    leases: &mut RemainingLeases,
 ) -> ShardExit {
     let prepared = catch_unwind(AssertUnwindSafe(|| prepare_shard::<E>(setup)));
     let mut shard = match prepared {
@@ -132,7 +140,7 @@ fn run_shard_on_executor<E: Executor>(
     }
     let (number, on_exit) =
         (shard.setup.shard_index, Arc::clone(&shard.setup.options.on_shard_exit));
-    let exit = run_and_shut_down(shard, main);
+    let exit = run_and_shut_down(shard, main, leases);
     on_exit(number);
     exit
 }
@@ -168,10 +176,14 @@ fn start_io_workers(setup: &ShardSetup) -> Result<IoWorkers, StartError> {
     Ok(workers)
 }
 
-/// Runs `main` to completion, then shuts down in the only safe order: wait for all I/O to complete,
-/// files to close and leases to return; run the event loop once more for closes that were not
+/// Runs `main` to completion, then shuts down in the only safe order: wait for all I/O to complete
+/// and files to close; run the event loop once more for closes that were not
 /// awaited; and only then drop the executor.
-fn run_and_shut_down<E: Executor>(shard: PreparedShard<E>, main: &ShardMain) -> ShardExit {
+fn run_and_shut_down<E: Executor>(
+    shard: PreparedShard<E>,
+    main: &ShardMain,
+    leases: &mut RemainingLeases,
+) -> ShardExit {
     let PreparedShard { setup, mut executor } = shard;
     let (runtime, handle_factory) = (setup.options.runtime, executor.take_file_handle_factory());
     let (options, number, main) = (&setup.options, setup.shard_index, Arc::clone(main));
@@ -226,7 +238,6 @@ fn run_and_shut_down<E: Executor>(shard: PreparedShard<E>, main: &ShardMain) -> 
             let ended = ended.await;
             io.phase.set(ShardPhase::FinishingInFlightIo);
             io.in_flight.wait_idle().await;
-            wait_for_leases(&io, options.lease_timeout).await;
             io.phase.set(ShardPhase::Stopped);
             io.monitor.stop_hang_checks();
             ended.map_err(|panic| panic.to_string())
@@ -240,22 +251,15 @@ fn run_and_shut_down<E: Executor>(shard: PreparedShard<E>, main: &ShardMain) -> 
             return ShardExit::ExecutorLost(panic_text("executor", &*panic));
         }
     };
-    let leases_outstanding = io.leases.outstanding_count();
+    let leases = leases.insert(Rc::clone(&io.leases));
     let (handle_factory, _) = (io.handle_factory.take(), io.fast_open_dir.take());
     drop(io);
     executor.shut_down(handle_factory, Some(&spawn));
+    leases.reclaim_returned();
+    let leases_outstanding = leases.outstanding_count();
     match ended {
         Err(panic) => ShardExit::MainPanicked(panic),
         Ok(()) if leases_outstanding > 0 => ShardExit::LeasesOut(leases_outstanding),
         Ok(()) => ShardExit::Clean,
-    }
-}
-
-async fn wait_for_leases(io: &ShardIo, timeout: Duration) {
-    let until = Instant::now() + timeout;
-    io.leases.reclaim_returned();
-    while io.leases.outstanding_count() > 0 && Instant::now() < until {
-        io.runtime.sleep(Duration::from_millis(1)).await;
-        io.leases.reclaim_returned();
     }
 }

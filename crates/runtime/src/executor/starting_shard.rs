@@ -4,7 +4,7 @@
 //! machine down further. Only a hung thread is replaced: before Linux 6.0, glommio may never run
 //! its first task (see `glommio/interrupt.rs`).
 
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -25,9 +25,24 @@ pub(super) struct StartingShard {
     shard: usize,
     ready: mpsc::Receiver<StartupResult>,
     start_signal_sender: mpsc::Sender<()>,
-    thread: JoinHandle<ShardExit>,
+    thread: RunningShard,
     /// Returns whether the thread has hung for the given time.
     has_hung_for: Box<dyn Fn(Duration) -> bool>,
+}
+
+/// A shard's thread, which outlives the shard while other threads hold leases.
+pub(super) struct RunningShard {
+    thread: JoinHandle<ShardExit>,
+    /// Receives the exit if the thread stays. The mutex only makes this `Sync`.
+    early_exit: Mutex<mpsc::Receiver<ShardExit>>,
+}
+
+impl RunningShard {
+    /// Waits until the shard has ended, but not for its leases.
+    pub(super) fn join(self) -> thread::Result<ShardExit> {
+        let early_exit = self.early_exit.into_inner().unwrap_or_else(PoisonError::into_inner);
+        early_exit.recv().or_else(|_| self.thread.join())
+    }
 }
 
 impl StartingShard {
@@ -37,8 +52,19 @@ impl StartingShard {
         let (shard, heartbeat) = (setup.shard_index, Arc::clone(&setup.heartbeat));
         let name = format!("corelog-{shard}");
         let main = Arc::clone(main);
-        let body = move || lifecycle::run_shard(setup, &ready_sender, &start, &main);
+        let (exit_sender, early_exit) = mpsc::channel();
+        let body = move || {
+            let mut leases = None;
+            let exit = lifecycle::run_shard(setup, &ready_sender, &start, &main, &mut leases);
+            drop(main);
+            if let Some(leases) = leases.filter(|leases| leases.outstanding_count() > 0) {
+                let _ = exit_sender.send(exit.clone());
+                leases.wait_until_all_returned();
+            }
+            exit
+        };
         let thread = thread::Builder::new().name(name).spawn(body).map_err(StartError::Thread)?;
+        let thread = RunningShard { thread, early_exit: early_exit.into() };
         let has_hung_for = Box::new(move |time| heartbeat.has_hung_at_startup_for(time));
         Ok(StartingShard { shard, ready, start_signal_sender, thread, has_hung_for })
     }
@@ -81,7 +107,7 @@ impl StartingShard {
         }
     }
 
-    pub(super) fn signal_start(self) -> Result<JoinHandle<ShardExit>, StartError> {
+    pub(super) fn signal_start(self) -> Result<RunningShard, StartError> {
         match self.start_signal_sender.send(()) {
             Ok(()) => Ok(self.thread),
             Err(_) => Err(self.into_exit_error()),
@@ -141,6 +167,7 @@ mod tests {
         let ((ready_sender, ready), (start_signal_sender, start)) =
             (mpsc::channel(), mpsc::channel());
         let thread = thread::spawn(move || body(ready_sender, start));
+        let thread = RunningShard { thread, early_exit: mpsc::channel().1.into() };
         StartingShard {
             shard: 7,
             ready,

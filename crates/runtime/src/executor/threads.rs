@@ -6,14 +6,13 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use super::affinity;
 use super::lifecycle::ShardSetup;
 use super::placement::{self, CpuPlacement, Pinning};
 use super::spawn::PanicHook;
-use super::starting_shard::{self, StartingShard};
+use super::starting_shard::{self, RunningShard, StartingShard};
 use super::uring;
 use crate::fs::direct_io_probe::{self, DirectIo, DirectIoProbeResult, ProbeFallback};
 use crate::fs::disk::MemoryLimits;
@@ -107,7 +106,8 @@ pub type ShardMain =
 pub enum ShardExit {
     /// All I/O was drained, all leases were returned, and all memory was freed.
     Clean,
-    /// All I/O was drained, but this many leases were still held, so their memory was leaked.
+    /// All I/O was drained, but this many leases were still held. The shard's thread stays, to free
+    /// their memory when they return.
     LeasesOut(usize),
     /// The shard's main future panicked with this message. Its I/O was still drained.
     MainPanicked(String),
@@ -118,7 +118,7 @@ pub enum ShardExit {
 
 /// The threads of the running shards, and their helper threads.
 pub struct ShardThreads {
-    shards: Vec<JoinHandle<ShardExit>>,
+    shards: Vec<RunningShard>,
     /// Monitors the glommio executors until they have ended. `None` on other runtimes.
     watchdog: Option<Watchdog>,
     file_threads: FileThreads,

@@ -7,6 +7,8 @@
 //! slots. The push is one compare-and-swap on preallocated memory, so it cannot fail or wait for
 //! the shard. The shard takes the whole stack when it next reclaims leases, and only then drops its
 //! buffers.
+//!
+//! Leases may outlive the shard. Its thread then sleeps until they return, and frees their memory.
 #![allow(unsafe_code, reason = "a Send view of memory that a slot of the home shard keeps alive")]
 
 use std::cell::{Cell, RefCell};
@@ -14,7 +16,8 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread::{self, Thread};
 
 use bytes::Bytes;
 
@@ -82,6 +85,8 @@ impl AsRef<[u8]> for SharedCopy {
 struct ReturnedSlotStack {
     head: AtomicU32,
     next_slot_links: Box<[AtomicU32]>,
+    /// The thread of a shard that has ended, which each push wakes.
+    waiter: OnceLock<Thread>,
 }
 
 /// The borrower's side of a lease, which a `Bytes` owns.
@@ -118,10 +123,9 @@ impl ReturnedSlotStack {
         loop {
             self.next_slot_links[slot as usize].store(head, Ordering::Relaxed);
             // Release ordering: all reads through the view, and the store of the link, happen
-            // before the shard sees the slot.
-            match self.head.compare_exchange_weak(head, slot, Ordering::Release, Ordering::Relaxed)
-            {
-                Ok(_) => return,
+            // before the shard sees the slot. Acquire ordering: see `wait_until_all_returned`.
+            match self.head.compare_exchange_weak(head, slot, Ordering::AcqRel, Ordering::Relaxed) {
+                Ok(_) => return self.waiter.get().into_iter().for_each(Thread::unpark),
                 Err(now) => head = now,
             }
         }
@@ -147,6 +151,7 @@ impl<T: Lendable> Leases<T> {
             returned_slots: Arc::new(ReturnedSlotStack {
                 head: AtomicU32::new(NO_SLOT),
                 next_slot_links: (0..slots).map(|_| AtomicU32::new(NO_SLOT)).collect(),
+                waiter: OnceLock::new(),
             }),
             lent_buffers_by_slot: RefCell::new((0..slots).map(|_| None).collect()),
             free_slots: RefCell::new((0..slots).rev().collect()),
@@ -218,6 +223,18 @@ impl<T: Lendable> Leases<T> {
             count += 1;
         }
         count
+    }
+
+    /// Blocks the thread until every lease is reclaimed.
+    pub(crate) fn wait_until_all_returned(&self) {
+        self.returned_slots.waiter.get_or_init(thread::current);
+        // A push either precedes this update, and is reclaimed below, or follows it and sees the waiter.
+        self.returned_slots.head.fetch_add(0, Ordering::AcqRel);
+        self.reclaim_returned();
+        while self.outstanding_count() > 0 {
+            thread::park();
+            self.reclaim_returned();
+        }
     }
 
     fn vacate_slot(&self, slot: u32) {

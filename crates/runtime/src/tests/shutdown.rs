@@ -118,25 +118,40 @@ fn a_read_waits_until_a_lease_returns_its_memory() {
     });
 }
 
+thread_local! {
+    static UNTIL_THREAD_ENDS: std::cell::Cell<Option<mpsc::Sender<()>>> = const { std::cell::Cell::new(None) };
+}
+
 #[test]
-fn leases_outstanding_at_shutdown_are_counted_and_stay_readable() {
+fn leases_outstanding_at_shutdown_stay_readable_and_are_freed_when_they_return() {
     for_each_runtime(|runtime| {
         let dir = fresh_dir(runtime, "leases_out");
         let out = Arc::new(Mutex::new(None));
         let taken = Arc::clone(&out);
+        let path = dir.join("file");
+        std::fs::write(&path, pattern_bytes(BLOCK, 9)).expect("write");
         let main = shard_main_from(move |_, platform| {
-            let taken = Arc::clone(&taken);
+            let (taken, path) = (Arc::clone(&taken), path.clone());
             async move {
-                let bytes = pattern_buffer(platform.disk(), BLOCK, 9);
-                *taken.lock().expect("no panic") = Some(platform.disk().lend(&bytes, 0..BLOCK));
+                let disk = platform.disk();
+                let file = disk.open(&path, Open::default()).await.expect("open");
+                let read = file.read_at(0, BLOCK).await.expect("read");
+                file.close().await.expect("close");
+                let lent =
+                    [read, pattern_buffer(disk, BLOCK, 9)].map(|it| disk.lend(&it, 0..BLOCK));
+                let (alive, ended) = mpsc::channel();
+                UNTIL_THREAD_ENDS.set(Some(alive));
+                *taken.lock().expect("no panic") = Some((lent, ended));
             }
         });
-        let options =
-            RuntimeOptions { lease_timeout: Duration::from_millis(5), ..options(runtime, &dir, 1) };
-        let threads = ShardThreads::start(options, main).expect("the runtime starts");
-        assert_eq!(threads.join(), [ShardExit::LeasesOut(1)]);
-        let bytes = out.lock().expect("no panic").take().expect("it was lent");
-        assert!(bytes == pattern_bytes(BLOCK, 9), "readable after the executor is gone");
+        let threads = ShardThreads::start(options(runtime, &dir, 1), main).expect("it starts");
+        assert_eq!(threads.join(), [ShardExit::LeasesOut(2)]);
+        let (lent, ended) = out.lock().expect("no panic").take().expect("it was lent");
+        for bytes in lent {
+            assert_eq!(ended.try_recv(), Err(mpsc::TryRecvError::Empty));
+            assert!(bytes == pattern_bytes(BLOCK, 9), "readable after the executor is gone");
+        }
+        assert_eq!(ended.recv(), Err(mpsc::RecvError), "the thread has freed them and ended");
     });
 }
 
