@@ -190,7 +190,7 @@ fn a_record_of_another_type_is_rejected_by_its_magic() {
 #[test]
 fn an_unknown_version_is_rejected_even_if_the_other_slot_is_valid() {
     let (old, new) = (sample_manifest(8).encode(), sample_manifest(9).encode());
-    for version in [0, 4, 77, u32::MAX] {
+    for version in [0, 5, 77, u32::MAX] {
         let unknown = with_version(new, version);
         for (a, b) in [(&old, &unknown), (&unknown, &old), (&unknown, &ZEROS), (&unknown, &unknown)]
         {

@@ -136,6 +136,10 @@ pub enum AppendError {
     #[doc(hidden)]
     #[display("the partition was purged or recreated, nothing stored; look up its new incarnation")]
     Replaced,
+    /// The append was made after a truncation or restart of the same writer, which has failed. Nothing
+    /// was stored.
+    #[display("the truncation before this append has failed, nothing stored; repeat both")]
+    TruncationFailed,
     /// Another writer has truncated the log since this conditional append chose its offset. Nothing
     /// was stored.
     #[display(

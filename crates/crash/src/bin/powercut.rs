@@ -68,7 +68,7 @@ enum PowerCutCommand {
 
 #[derive(clap::Args)]
 struct CampaignArgs {
-    /// Record a replica with truncations, resets and a backup instead of ordinary appends
+    /// Record truncations, resets and a backup of a replica or, for every third seed, of an ordinary log
     #[arg(long)]
     replica: bool,
     /// Use small journals; each start draws its shard count, its journal size or none, and lazy opening

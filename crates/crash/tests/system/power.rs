@@ -122,7 +122,7 @@ fn check_lost_flushes_are_detected(name: &str, options: &[&str]) {
 fn check_replica_power_cuts_on(fs: &str, seed: &str) {
     let args = ["run", "--replica", "--fs", fs, "--seed", seed, "--rounds", "1", "--cuts", "16"];
     let cases = ["during truncations", "during resets", "incomplete backups", "complete backups"];
-    rerun_until_counters_nonzero(&format!("replica-{fs}"), &args, &cases);
+    rerun_until_counters_nonzero(&format!("replica-{fs}-{seed}"), &args, &cases);
 }
 
 #[test]
@@ -133,6 +133,11 @@ fn a_replica_and_its_backup_survive_power_cuts_on_ext4() {
 #[test]
 fn a_replica_and_its_backup_survive_power_cuts_on_xfs() {
     check_replica_power_cuts_on("xfs", "1");
+}
+
+#[test]
+fn a_truncated_ordinary_log_and_its_backup_survive_power_cuts() {
+    check_replica_power_cuts_on("ext4", "2");
 }
 
 #[test]

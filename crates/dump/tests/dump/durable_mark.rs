@@ -200,12 +200,12 @@ fn a_manifest_of_a_newer_version_is_an_error() {
     let (scratch, path) = partition_with_damaged_tail(|s| s.bytes.len());
     let mut slot = std::fs::read(scratch.path().join("p/manifest")).expect("read");
     // The version is a u32 at byte 16. The u64 checksum at byte 8 covers the rest of the slot.
-    slot[16] = 4;
+    slot[16] = 5;
     let sum = corelog_format::checksum::xxh3(&slot[16..4096]);
     slot[8..16].copy_from_slice(&sum.to_le_bytes());
     std::fs::write(scratch.path().join("p/manifest"), slot).expect("written");
     let output = dump(["verify", path.to_str().expect("UTF-8")]).expect_exit(2);
-    assert!(output.err.contains("manifest") && output.err.contains("version 4"), "{output:?}");
+    assert!(output.err.contains("manifest") && output.err.contains("version 5"), "{output:?}");
 }
 
 #[test]

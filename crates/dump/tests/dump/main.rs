@@ -43,4 +43,5 @@ mod support;
 mod terminal;
 mod tiered;
 mod topics;
+mod truncation;
 mod visible_start;

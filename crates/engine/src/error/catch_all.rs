@@ -8,7 +8,8 @@ use std::{fmt, io, iter};
 use corelog_io::store::{StoreError, StoreErrorKind};
 use corelog_storage::Remedy;
 
-use crate::error::{self, AppendError, ChangeError, storage};
+use crate::error::{self, AppendError, ChangeError};
+use crate::internal::{self, storage};
 
 /// A result whose error defaults to [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -56,7 +57,7 @@ impl Error {
     /// store request. The cause may persist, so back off and limit the attempts.
     ///
     /// False if the caller has to act first: correct the request, reopen the partition or the
-    /// engine, or follow the remedy of the partition's [`Condition`](crate::stats::Condition). It
+    /// engine, or follow the remedy of the partition's [`Condition`](crate::internal::Condition). It
     /// is always false if [`Error::may_be_stored`] is true.
     pub fn is_retryable(&self) -> bool {
         let took_effect = self.may_be_stored() || is!(self, ChangeError::Partition { .. });
@@ -75,13 +76,13 @@ impl Error {
         is!(
             self,
             AppendError::Closed | AppendError::OnShard,
-            AppendError::PartitionFailed(error::PartitionFailure {
-                reason: error::FailureReason::Panicked(_),
+            AppendError::PartitionFailed(corelog_shard::PartitionFailure {
+                reason: internal::FailureReason::Panicked(_),
                 ..
             }),
             AppendError::Storage(Poisoned(_)),
             Poisoned(_),
-            error::RunError::Closed | error::RunError::Panicked | error::RunError::NeedsGlommio,
+            internal::RunError::Closed | internal::RunError::Panicked | internal::RunError::NeedsGlommio,
         )
     }
 }
@@ -110,16 +111,16 @@ fn is_always_transient(cause: &(dyn StdError + 'static)) -> bool {
         cause,
         AppendError::Busy,
         ChangeError::Busy | ChangeError::BackupRunning | ChangeError::Outdated,
-        ChangeError::Catalog(error::CatalogError::Io(_) | error::CatalogError::Store(_)),
-        error::AcceptError::Uncertain | error::AcceptError::TimedOut,
-        error::AcceptError::Partition(error::ControlError::InUse(_)),
-        error::BackupError::Running,
-        error::ControlError::InUse(_),
-        error::HandOverError::Stalled { .. },
-        error::LockError::Held { .. },
+        ChangeError::Catalog(internal::CatalogError::Io(_) | internal::CatalogError::Store(_)),
+        internal::AcceptError::Uncertain | internal::AcceptError::TimedOut,
+        internal::AcceptError::Partition(internal::ControlError::InUse(_)),
+        internal::BackupError::Running,
+        internal::ControlError::InUse(_),
+        internal::HandOverError::Stalled { .. },
+        internal::LockError::Held { .. },
         error::PollError::Busy,
-        error::RunError::Busy,
-        error::Unavailable::Busy,
+        internal::RunError::Busy,
+        internal::Unavailable::Busy,
         Append::StorageFull(_) | Append::NoSegment(_) | Append::NoFile(_),
         Append::HeldAboveLimit(_),
         Poll::Unreadable { .. } | Poll::Fetching,
@@ -170,15 +171,22 @@ macro_rules! convert {
 }
 
 convert! {
-    AppendError, ChangeError, StoreError, io::Error, crate::machine::UnknownRuntime,
-    error::AcceptError, error::BackupError, error::BuildError, error::CatalogError,
-    error::ClockError, error::CloseError, error::ConfigError, error::ControlError,
-    error::DirectIoError, error::FormatError, error::GroupError, error::GroupOffsetError,
-    error::GroupPollError, error::HandOverError, error::InvalidLimit, error::IoError,
-    error::LockError, error::OffsetError, error::OpenError, error::OptionError,
-    error::PartitionFailure, error::PollError, error::ReopenError, error::RestoreError,
-    error::RunError, error::StartError, error::TailError, error::TakeOverError, error::TierError,
-    error::TopicError, error::Unavailable, error::UringError,
+    AppendError, ChangeError, StoreError, io::Error, corelog_runtime::UnknownRuntime,
+    internal::AcceptError, internal::BackupError, internal::BuildError, internal::CatalogError,
+    internal::ClockError, internal::CloseError, internal::ConfigError, internal::ControlError,
+    internal::DirectIoError, internal::FormatError, internal::GroupError, internal::GroupOffsetError,
+    internal::GroupPollError, internal::HandOverError, internal::InvalidLimit, internal::IoError,
+    internal::LockError, internal::OffsetError, error::OpenError, internal::OptionError,
+    corelog_shard::PartitionFailure, error::PollError, internal::ReopenError, internal::RestoreError,
+    internal::RunError, internal::StartError, error::TailError, internal::TakeOverError, internal::TierError,
+    error::TopicError, internal::Unavailable, corelog_runtime::UringError,
     storage::AppendError, storage::CloseError, storage::LogError, storage::OffsetError,
     storage::OpenError, storage::PollError, storage::TrimError,
+}
+
+/// For traits that return `std::io::Result`. `get_ref` returns the original error.
+impl From<Error> for io::Error {
+    fn from(error: Error) -> io::Error {
+        io::Error::other(error)
+    }
 }

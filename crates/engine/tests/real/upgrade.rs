@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use corelog::consumers::ConsumerKey;
-use corelog::format::{HeaderValue, Identifier, OptionsBuilder};
+use corelog::internal::format::{HeaderValue, Identifier, OptionsBuilder};
 use corelog::{Ack, Client, PartitionId};
 use corelog_testkit::wait::until;
 
@@ -73,6 +73,20 @@ fn the_journal_of_format_3_is_replayed_and_its_unused_partitions_are_not_lost() 
             client.append(idle, tagged_batch(1, 1, 1), Ack::Durable).wait().unwrap().base_offset,
             0
         );
+    }
+}
+
+#[test]
+fn the_truncations_of_format_9_hold_and_an_interrupted_one_is_completed() {
+    let dir = unpack_fixture(9, "truncation");
+    for (ending, letters, position) in
+        [("closed", "abcdefgxy", 7), ("killed", "abcdefgxy", 7), ("interrupted", "abcd", 4)]
+    {
+        let engine = builder(&dir.join(ending), 1).open().unwrap();
+        let orders = engine.topic("shop", "orders").unwrap();
+        let found = String::from_iter(orders.read(..).map(|it| it.unwrap().payload()[0] as char));
+        let billing = orders.consumer("billing").wait().unwrap();
+        assert_eq!((found.as_str(), billing.position().wait().unwrap()), (letters, position));
     }
 }
 

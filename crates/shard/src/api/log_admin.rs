@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use bytes::Bytes;
 use corelog_storage::{
     Ack, ConsumerKey, Cut, Deletion, LogBounds, LossQuery, LostRange, NewEnd, PlannedStart,
-    PollQuery, RepairSource, RetentionHold, Scrubbed, Snapshot, Trimmed, TruncationWatch,
+    PollQuery, RepairSource, RetentionHold, Run, Scrubbed, Snapshot, Trimmed, TruncationWatch,
 };
 
 use crate::api::client::{AppendCall, Client, PollCall, UnsentBatch};
@@ -93,14 +93,15 @@ impl Client {
     }
 
     /// See [`corelog_storage::Partition::plan_new_end`]. Later requests to the partition wait until it
-    /// is done. A truncation notifies the partition's watches, except `own`.
+    /// is done. A truncation notifies the partition's watches, except that of the `writer`, whose later
+    /// appends fail if the change does.
     pub fn set_end(
         &self,
         id: PartitionId,
         new_end: NewEnd,
-        own: Option<TruncationWatch>,
+        writer: Option<(TruncationWatch, Run)>,
     ) -> Call<LogBounds, ControlError> {
-        let change = LogChange::SetEnd(new_end, own);
+        let change = LogChange::SetEnd(new_end, writer);
         self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
             PartitionOp::ApplyLogChange { change, reply }
         })

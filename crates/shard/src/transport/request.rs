@@ -83,8 +83,8 @@ pub(crate) enum JournalRequest {
 /// A change to a partition's log that requires closing the partition and opening it again.
 pub(crate) enum LogChange {
     TruncateOrReset(Cut),
-    /// The watch is the caller's own, which the change does not affect.
-    SetEnd(NewEnd, Option<TruncationWatch>),
+    /// The caller's watch does not see the change, and its run of appends ends if the change fails.
+    SetEnd(NewEnd, Option<(TruncationWatch, Run)>),
     ExtendOffsetRange(std::ops::Range<u64>),
 }
 

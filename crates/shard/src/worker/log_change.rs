@@ -26,6 +26,10 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         change: LogChange,
         reply: ReplySender<LogBounds, ControlError>,
     ) {
+        let run = match &change {
+            LogChange::SetEnd(_, Some((_, run))) => Some(run.clone()),
+            _ => None,
+        };
         let paused = self.partitions.borrow_mut().pause(id);
         if let Err(error) = paused {
             return reply.send(Err(error));
@@ -33,6 +37,9 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         let state = Rc::clone(self);
         self.spawn(async move {
             let done = catch_panic_async(state.apply_change_and_reopen(id, &old, change)).await;
+            if let Some(run) = run.filter(|_| !matches!(done, Ok(Ok(None | Some(Ok(_)))))) {
+                run.fail(&corelog_storage::AppendError::TruncationFailed);
+            }
             match done.unwrap_or_else(|message| Ok(Some(Err(FailureReason::Panicked(message))))) {
                 Ok(Some(successor)) => {
                     // Read the bounds before the queued requests change them.
@@ -61,11 +68,12 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         let plan = match change {
             LogChange::TruncateOrReset(cut) => Some(boxed(old.plan_cut(cut)).await?),
             LogChange::ExtendOffsetRange(offsets) => boxed(old.plan_holes(offsets)).await?,
-            LogChange::SetEnd(new_end, issuer) => {
+            LogChange::SetEnd(new_end, writer) => {
                 let plan = boxed(old.plan_new_end(new_end)).await?;
                 // The partition is paused, so a request that follows this sees only the new log.
                 if let (Some(_), NewEnd::Truncate(end)) = (&plan, new_end) {
-                    self.endpoint.handle.truncation_watchers.notify(id, end, issuer.as_ref());
+                    let own_watch = writer.as_ref().map(|(watch, _)| watch);
+                    self.endpoint.handle.truncation_watchers.notify(id, end, own_watch);
                 }
                 plan
             }

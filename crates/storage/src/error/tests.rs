@@ -42,6 +42,7 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         | AppendError::OffsetsExhausted { .. }
         | AppendError::Conflict(_)
         | AppendError::Replaced
+        | AppendError::TruncationFailed
         | AppendError::Truncated { .. }
         | AppendError::OutOfService(_)
         | AppendError::NotStamped
@@ -62,6 +63,7 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         (AppendError::OffsetsExhausted { next_offset: u64::MAX }, &["from 18446744073709551615"]),
         (AppendError::Conflict(7), &["offset 7"]),
         (AppendError::Replaced, &["purged"]),
+        (AppendError::TruncationFailed, &["truncation"]),
         (AppendError::Truncated { end: 7 }, &["offset 7"]),
         (AppendError::NotStamped, &["append_stamped"]),
         (AppendError::WrongPartition { expected: 1, found: 2 }, &["partition 2, not 1"]),

@@ -1,4 +1,4 @@
-//! Power cuts under a replica that is truncated, reset, trimmed and backed up.
+//! Power cuts under a replica, or an ordinary log with a journal, that is truncated, reset, trimmed and backed up.
 //!
 //! The recorded process runs a seeded script in lockstep with the harness. For every trace
 //! position, the harness therefore knows which steps were acknowledged and which step was running.
@@ -7,8 +7,10 @@
 //! | --- | --- |
 //! | `script` | the steps generated from a seed, and the expected log after each |
 //! | `process` | the recorded process, and the process that checks an image |
+//! | `ordinary_log` | their appends and reads, if the log is not a replica |
 //! | `round` | records a script, cuts the power and has each image checked |
 
+mod ordinary_log;
 mod process;
 mod round;
 mod script;

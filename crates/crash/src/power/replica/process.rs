@@ -6,8 +6,9 @@ use std::path::Path;
 use std::{fs, io};
 
 use corelog::error::OpenError;
-use corelog::{Ack, Client, Engine, Poll, TopicConfig};
+use corelog::{Ack, Engine, Poll, Topic, TopicConfig};
 
+use super::ordinary_log;
 use super::script::{LogState, PARTITION, ReplicaStep, SEGMENT_BYTES, Script, batch};
 use crate::checker::small_engine_builder;
 use crate::stored_names;
@@ -19,8 +20,16 @@ pub(super) const INCOMPLETE_BACKUP_LINE: &str = "incomplete backup";
 
 type BoxResult<T = ()> = Result<T, Box<dyn Error>>;
 
-fn open(dir: &Path) -> Result<Engine, OpenError> {
-    small_engine_builder(dir, 1).replica(true).open()
+fn open(script: &Script, dir: &Path) -> Result<Engine, OpenError> {
+    let builder = small_engine_builder(dir, 1);
+    match script.is_replica {
+        true => builder.replica(true).open(),
+        false => builder.journal(true).journal_bytes(256 << 10).journal_above(0).open(),
+    }
+}
+
+fn handle(engine: &Engine) -> BoxResult<Topic> {
+    Ok(engine.topics().wait()?.pop().ok_or("the topic is lost")?)
 }
 
 /// Runs the script of `seed` below `dir`. After each step it prints a line, and waits for a line on
@@ -33,7 +42,7 @@ pub fn run_recorded_replica(seed: u64, dir: &Path) -> Result<(), String> {
 }
 
 fn run_script(script: &Script, dir: &Path) -> BoxResult {
-    let engine = open(&dir.join("data"))?;
+    let engine = open(script, &dir.join("data"))?;
     let client = engine.client();
     for (number, (step, after)) in script.steps.iter().enumerate() {
         let log = client.log(PARTITION);
@@ -46,6 +55,18 @@ fn run_script(script: &Script, dir: &Path) -> BoxResult {
                     ..TopicConfig::default()
                 };
                 create_topic(&client, 0, 0, config)?;
+            }
+            ReplicaStep::Append(ack) if !script.is_replica => {
+                ordinary_log::append(&handle(&engine)?, number as u128, ack)?
+            }
+            ReplicaStep::Truncate(end) if !script.is_replica => {
+                handle(&engine)?.truncate(end).wait()?
+            }
+            ReplicaStep::Reset(start) if !script.is_replica => {
+                handle(&engine)?.restart_at(start).wait()?
+            }
+            ReplicaStep::Trim(start) if !script.is_replica => {
+                handle(&engine)?.trim(start).wait()?
             }
             ReplicaStep::Append(ack) => {
                 log.append_stamped(batch(number as u128, after.end_offset() - 1), ack).wait()?;
@@ -94,7 +115,7 @@ pub fn verify_after_power_cut(
 }
 
 fn check_log(script: &Script, dir: &Path, steps_acked: usize, steps_started: usize) -> BoxResult {
-    let engine = open(dir)?;
+    let engine = open(script, dir)?;
     for (_, opened) in &engine.opened().not_clean {
         if !opened.as_ref().is_ok_and(|report| {
             report.damage.is_empty() && report.altered.is_none() && !report.read_only
@@ -103,10 +124,12 @@ fn check_log(script: &Script, dir: &Path, steps_acked: usize, steps_started: usi
         }
     }
     let client = engine.client();
-    let found = read_log(&client)?;
+    let found = read_log(script, &engine)?;
     let (mut before, (step, after)) =
         (script.steps[steps_acked - 1].1.clone(), &script.steps[steps_started - 1]);
     match *step {
+        // An ordinary log changes completely or not at all.
+        _ if !script.is_replica => {}
         ReplicaStep::Truncate(end) if steps_started > steps_acked => {
             before.durable = before.durable.min(end)
         }
@@ -124,8 +147,13 @@ fn check_log(script: &Script, dir: &Path, steps_acked: usize, steps_started: usi
     // The recovered log must accept an append and a truncation. `check_backup` runs afterwards, so
     // it also verifies that they leave the backup unchanged.
     let (log, end) = (client.log(PARTITION), found.end_offset());
-    log.append_stamped(batch(u128::MAX, end), Ack::Durable).wait()?;
-    log.truncate_to(found.start + 1).wait()?;
+    if script.is_replica {
+        log.append_stamped(batch(u128::MAX, end), Ack::Durable).wait()?;
+        log.truncate_to(found.start + 1).wait()?;
+    } else {
+        ordinary_log::append(&handle(&engine)?, u128::MAX, Ack::Durable)?;
+        handle(&engine)?.truncate(found.start + 1).wait()?;
+    }
     Ok(engine.close_blocking()?)
 }
 
@@ -142,7 +170,7 @@ fn check_backup(
     if fs::read_dir(dir).map_or(true, |mut entries| entries.next().is_none()) {
         return if was_running { Ok(()) } else { Err("the completed backup is lost".into()) };
     }
-    let engine = match open(dir) {
+    let engine = match open(script, dir) {
         Err(OpenError::IncompleteBackup { .. }) if was_running => {
             println!("{INCOMPLETE_BACKUP_LINE}");
             return Ok(());
@@ -153,7 +181,7 @@ fn check_backup(
     if !opened.not_clean.is_empty() || !opened.unlisted.is_empty() {
         return Err(format!("the backup does not open clean: {opened:?}").into());
     }
-    let found = read_log(&engine.client())?;
+    let found = read_log(script, &engine)?;
     if (found.start, &found.ids) != (expected.start, &expected.ids) {
         return Err(format!("the backup holds {found:?}, expected {expected:?}").into());
     }
@@ -162,7 +190,11 @@ fn check_backup(
 }
 
 /// Reads the whole log of an engine that has just opened, and checks each batch byte for byte.
-fn read_log(client: &Client) -> BoxResult<LogState> {
+fn read_log(script: &Script, engine: &Engine) -> BoxResult<LogState> {
+    if !script.is_replica {
+        return Ok(ordinary_log::read(&handle(engine)?)?);
+    }
+    let client = engine.client();
     let log = client.log(PARTITION);
     let bounds = log.bounds().wait()?;
     if !client.poll(PARTITION, Poll::first()).wait()?.is_empty() {

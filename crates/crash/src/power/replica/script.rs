@@ -1,6 +1,6 @@
 //! The steps of a replica's workload and the expected log after each, generated from the seed.
 
-use corelog::replication::stamp;
+use corelog::internal::stamp;
 use corelog::{Ack, BatchBuilder, Message, PartitionId};
 use corelog_io::sim::Rng;
 
@@ -8,7 +8,9 @@ pub(super) const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 pub(super) const SEGMENT_BYTES: u64 = 1 << 20;
 /// Each batch has one message, and this many batches fill a segment.
 const BATCHES_PER_SEGMENT: u64 = 4;
-const PAYLOAD_BYTES: usize = 270_000;
+pub(super) const PAYLOAD_BYTES: usize = 270_000;
+/// In an ordinary log, this many messages share those bytes.
+pub(super) const ORDINARY_BATCH_MESSAGES: u64 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplicaStep {
@@ -38,6 +40,8 @@ impl LogState {
 }
 
 pub(super) struct Script {
+    /// Every third seed has an ordinary log instead, which is truncated through its handle.
+    pub(super) is_replica: bool,
     pub(super) enforce_fsync: bool,
     /// Each step, with the expected log after it.
     pub(super) steps: Vec<(ReplicaStep, LogState)>,
@@ -48,9 +52,17 @@ impl Script {
     pub(super) fn generate(seed: u64) -> Script {
         let random = &mut Rng::from_words(&[seed, 4]);
         let enforce_fsync = random.once_in(3);
-        let mut script =
-            Script { enforce_fsync, steps: Vec::new(), expected_log: LogState::default() };
+        let mut script = Script {
+            is_replica: seed % 3 != 2,
+            enforce_fsync,
+            steps: Vec::new(),
+            expected_log: LogState::default(),
+        };
         script.push(ReplicaStep::Create);
+        if !script.is_replica {
+            script.push_steps_of_ordinary_log(random);
+            return script;
+        }
         script.append_until_batch_count(2 * BATCHES_PER_SEGMENT + 1, random);
         script.push(ReplicaStep::Backup);
         // Truncate within a segment that the backup has hard-linked.
@@ -73,6 +85,28 @@ impl Script {
         script
     }
 
+    /// Its `Written` batches are large and its `Durable` ones small, so that those are journaled.
+    fn push_steps_of_ordinary_log(&mut self, random: &mut Rng) {
+        let segment = BATCHES_PER_SEGMENT * ORDINARY_BATCH_MESSAGES;
+        (0..=2 * BATCHES_PER_SEGMENT).for_each(|_| self.push(ReplicaStep::Append(Ack::Written)));
+        self.push(ReplicaStep::Backup);
+        // Truncate within a segment that the backup has hard-linked.
+        self.push(ReplicaStep::Truncate(segment + random.between(1, segment - 1)));
+        for kind in 0..5 {
+            (0..3).for_each(|_| self.push(ReplicaStep::Append(Ack::Durable)));
+            let LogState { start, .. } = self.expected_log;
+            let end = self.expected_log.end_offset();
+            self.push(match kind {
+                0 => ReplicaStep::Truncate(end - ORDINARY_BATCH_MESSAGES),
+                1 => ReplicaStep::Truncate(end - ORDINARY_BATCH_MESSAGES - 1),
+                2 => ReplicaStep::Trim(random.between(start + 1, end - 1)),
+                3 => ReplicaStep::Truncate(random.between(start, end - 1)),
+                _ => ReplicaStep::Reset(end + random.below(100)),
+            });
+        }
+        self.push(ReplicaStep::Append(Ack::Durable));
+    }
+
     /// Appends at least one batch, until the log has `len` batches or slightly more.
     fn append_until_batch_count(&mut self, len: u64, random: &mut Rng) {
         let missing = len.saturating_sub(self.expected_log.ids.len() as u64).max(1);
@@ -85,7 +119,10 @@ impl Script {
         let log = &mut self.expected_log;
         match step {
             ReplicaStep::Create | ReplicaStep::Backup => {}
-            ReplicaStep::Append(_) => log.ids.push(self.steps.len() as u128),
+            ReplicaStep::Append(_) => {
+                let count = if self.is_replica { 1 } else { ORDINARY_BATCH_MESSAGES };
+                log.ids.extend((0..count).map(|_| self.steps.len() as u128));
+            }
             ReplicaStep::Truncate(end) => log.ids.truncate((end - log.start) as usize),
             ReplicaStep::Reset(start) => *log = LogState { start, ..LogState::default() },
             ReplicaStep::Trim(start) => {
