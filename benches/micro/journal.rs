@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::{Parser, ValueEnum};
-use corelog::stats::JournalStats;
+use corelog::internal::JournalStats;
 use corelog::{Ack, Client, EngineBuilder, Poll, TopicConfig};
 use corelog_bench::micro::{
     self, Failed, HasOptions, JournalUse, Many, OneShard, Options, Ratio, Row, Run, STEADY_LAPS,

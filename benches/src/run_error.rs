@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_direct_io_error_suggests_the_dir_flag() {
-        let refused = corelog::error::DirectIoError::Refused {
+        let refused = corelog::internal::DirectIoError::Refused {
             dir: "/x".into(),
             file_system: "ramfs".into(),
             step: "open",

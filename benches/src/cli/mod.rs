@@ -13,7 +13,8 @@ use std::time::SystemTime;
 
 use clap::{CommandFactory, FromArgMatches};
 use corelog::Limits;
-use corelog::machine::{Resources, Runtime, raise_soft_limits};
+use corelog::internal::raise_soft_limits;
+use corelog::machine::{Resources, Runtime};
 use corelog_cli::ignored_options::GivenOptions;
 use serde_json::json;
 

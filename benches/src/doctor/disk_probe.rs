@@ -3,7 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use corelog::machine::{Runtime, SyncMethod};
+use corelog::internal::SyncMethod;
+use corelog::machine::Runtime;
 
 use crate::content::{BatchId, Content, Outbox};
 use crate::engine_adapter::engine::CorelogOpener;

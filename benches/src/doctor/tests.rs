@@ -61,7 +61,7 @@ fn suitable_machine() -> SystemFacts {
     };
     let raw_io = RawIoResult::Works { synced_write_p50_us: 40.0, has_registered_buffers: true };
     let works = || Some(Ok(()));
-    let sync_methods = corelog::machine::SyncMethod::ALL
+    let sync_methods = corelog::internal::SyncMethod::ALL
         .iter()
         .copied()
         .zip([4000.0, 4100.0, 300.0].map(Ok))

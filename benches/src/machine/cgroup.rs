@@ -1,6 +1,6 @@
 //! Converts the limits of this process's control groups to JSON for the results.
 
-use corelog::machine::Cgroup;
+use corelog::internal::Cgroup;
 use serde_json::{Value, json};
 
 use super::kernel_files::limit_json;

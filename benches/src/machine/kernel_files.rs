@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-pub(crate) use corelog::machine::Quota as Limit;
+pub(crate) use corelog::internal::Quota as Limit;
 use serde_json::{Value, json};
 
 /// Reads a small kernel file, without trailing whitespace. Returns `None` if the file is absent,

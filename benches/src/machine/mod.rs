@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 
 use crate::raw_io::{UringCapabilities, uring_capabilities};
 
-pub(crate) use corelog::machine::Cgroup;
+pub(crate) use corelog::internal::Cgroup;
 pub(crate) use cpu::{Cpu, Memory};
 pub(crate) use device::{Device, sysfs_device_dir};
 pub(crate) use kernel_files::Limit;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corelog::calls::Call;
-use corelog::error::Unavailable;
+use corelog::internal::Unavailable;
 use corelog::{Ack, Client, TopicConfig};
 
 use super::{Failed, partition};

@@ -8,7 +8,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use corelog::machine::SyncMethod;
+use corelog::internal::SyncMethod;
 use corelog_io::sim::Rng;
 
 use super::buffers::{BLOCK_BYTES, BufferSlots};

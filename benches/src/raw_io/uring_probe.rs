@@ -2,7 +2,7 @@
 
 use std::io;
 
-use corelog::machine::URING_OPERATIONS;
+use corelog::internal::URING_OPERATIONS;
 use io_uring::{IoUring, Probe};
 
 /// The io_uring features and operations that the kernel supports.

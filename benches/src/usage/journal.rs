@@ -1,6 +1,6 @@
 //! The activity of all shards' journals during a phase.
 
-use corelog::stats::JournalStats;
+use corelog::internal::JournalStats;
 use serde::Serialize;
 
 /// How many laps (passes through the journal's capacity) a measurement needs to represent sustained

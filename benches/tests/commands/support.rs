@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
-use corelog::machine::SyncMethod;
+use corelog::internal::SyncMethod;
 use corelog_testkit::wait;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;

@@ -9,8 +9,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog::consumers::OnGap;
-use corelog::error::{CloseError, OpenError, RunError};
-use corelog::machine::{DirectIo, Resources, Runtime, raise_soft_limits};
+use corelog::error::OpenError;
+use corelog::internal::{CloseError, RunError, raise_soft_limits};
+use corelog::machine::{DirectIo, Resources, Runtime};
 use corelog_cluster::Node;
 use futures_lite::future::block_on;
 
@@ -93,7 +94,7 @@ pub struct Config {
     /// Raise the process's soft limits on open files and locked memory. Default false; the
     /// `corelog-broker` program sets it.
     pub raise_soft_limits: bool,
-    /// Call [`trim_heap`](corelog::machine::trim_heap) near the memory limit. Default false; the
+    /// Call [`trim_heap`](corelog::internal::trim_heap) near the memory limit. Default false; the
     /// `corelog-broker` program sets it.
     pub trim_heap: bool,
     /// Size the engine's cache from the available memory: see [`EngineBuilder::grow_cache`]. Default
@@ -344,7 +345,7 @@ impl Broker {
         let is_new = data_location::is_new_data_dir(&config.data);
         let engine = private_dir::create_and_fill(
             &config.data,
-            corelog::durable::DATA_DIR_MODE,
+            corelog::internal::durable::DATA_DIR_MODE,
             OpenError::Directory,
             || builder.open(),
         )

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use crate::wire::response::ClientInfo;
-use corelog::consumers::{ClientId, GroupId, Member};
+use corelog::internal::{ClientId, GroupId, Member};
 
 /// All open connections and their logins.
 pub(crate) struct ClientRegistry {

@@ -7,9 +7,9 @@ use std::time::Duration;
 use std::{fs, io};
 
 use corelog::Client;
-use corelog::format::names;
+use corelog::internal::format::names;
+use corelog::internal::proven;
 use corelog::machine::Runtime;
-use corelog::proven;
 use corelog_cluster::{
     Action, Addresses, CommandError, Credentials, CredentialsError, Node, Options, Record, Status,
 };

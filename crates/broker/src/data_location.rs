@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use corelog::format::names;
+use corelog::internal::format::names;
 
 use crate::log::EventLogger;
 
@@ -22,7 +22,7 @@ pub(crate) fn is_new_data_dir(data: &Path) -> bool {
 /// directory. `is_new` is true if it held no data before this start.
 pub(crate) fn warn_if_on_tmpfs_or_nested(data: &Path, is_new: bool) {
     let Ok(data) = data.canonicalize() else { return };
-    if corelog::file_system_name(&data) == "tmpfs" {
+    if corelog::internal::file_system_name(&data) == "tmpfs" {
         EventLogger::default().log_data_on_tmpfs(&data);
     }
     // Report the outermost data directory. An inner one may be a cluster node's Raft log, which is

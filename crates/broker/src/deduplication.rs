@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use corelog::format::checksum::xxh3;
+use corelog::internal::format::checksum::xxh3;
 
 use crate::wire::operation::Operation;
 

@@ -6,11 +6,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use corelog::TopicConfig;
-use corelog::format::JOURNAL_DIR;
-use corelog::format::names;
-use corelog::repair::ScrubReport;
-use corelog::streams::{AdoptedTopic, rebuild_catalog};
-use corelog::tier::{Adjustment, HandOverProgress, OnDivergence, RestoredLog};
+use corelog::internal::format::{JOURNAL_DIR, names};
+use corelog::internal::{
+    Adjustment, AdoptedTopic, HandOverProgress, OnDivergence, RestoredLog, ScrubReport,
+    rebuild_catalog,
+};
 use corelog_broker::config::{self, ConfigError, Settings};
 use corelog_broker::{
     Broker, Config, LogFormat, PASSWORD_VARIABLE, administer, back_up_with, log_to_stderr,

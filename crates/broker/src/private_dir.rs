@@ -4,8 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use corelog::durable;
-use corelog::error::{IoError, IoOp};
+use corelog::internal::{IoError, IoOp, durable};
 
 /// Returns the mode for a new copy of `data`. The group gets no more access than it has to the
 /// original, and other users get none.

@@ -3,10 +3,10 @@
 use std::io;
 use std::path::Path;
 
-use corelog::format::names;
+use corelog::internal::format::names;
 
 /// Makes `bytes` the contents of `name` in `dir`, readable by this user only. After a crash or an error
 /// the file has its old contents or its new ones.
 pub(crate) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    corelog::replace_file(&dir.join(name), &names::replacement_name(name), bytes, 0o600)
+    corelog::internal::replace_file(&dir.join(name), &names::replacement_name(name), bytes, 0o600)
 }

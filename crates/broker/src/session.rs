@@ -11,8 +11,8 @@ use crate::net::migration::PartitionAffinity;
 use crate::serve::auto_commit::UnconfirmedCommit;
 use crate::users::{Principal, User};
 use crate::wire::operation::Operation;
-use corelog::consumers::{ClientId, ConsumerKey, Groups};
-use corelog::streams::OptionKeys;
+use corelog::consumers::ConsumerKey;
+use corelog::internal::{ClientId, Groups, OptionKeys};
 
 /// The number of replies that are cached in case the client retries a metadata request.
 const CACHED_REPLIES_MAX: usize = 5;

@@ -6,10 +6,13 @@ use std::time::Duration;
 use std::{fs, io};
 
 use corelog::EngineBuilder;
-use corelog::error::{self as engine, HandOverError, LockError, TakeOverError};
-use corelog::format::names;
-use corelog::machine::{Resources, raise_soft_limits};
-use corelog::tier::{HandOverProgress, OnDivergence, Restored, TakenOver, Tier};
+use corelog::internal::format::names;
+use corelog::internal::{
+    self as engine, HandOverError, HandOverProgress, LockError, OnDivergence, Restored,
+    TakeOverError, TakenOver, raise_soft_limits,
+};
+use corelog::machine::Resources;
+use corelog::tier::Tier;
 use corelog_tier::{Location, OpenError};
 
 use crate::Config;
@@ -34,7 +37,7 @@ pub enum RestoreError {
     Store(#[from] OpenError),
     /// The restore failed.
     #[error("{0}")]
-    Engine(#[from] corelog::error::RestoreError),
+    Engine(#[from] engine::RestoreError),
 }
 
 /// Fills the new or empty data directory from the bucket, users included, and takes the bucket over: see
@@ -46,12 +49,12 @@ pub fn restore(config: &Config) -> Result<Restored, RestoreError> {
     restore_with(config, |tier| corelog::tier::restore(&config.data, tier))
 }
 
-/// As [`restore`], without a write to the bucket: see [`corelog::tier::restore_read_only`].
+/// As [`restore`], without a write to the bucket: see [`corelog::internal::restore_read_only`].
 ///
 /// # Errors
 /// See [`RestoreError`].
 pub fn restore_read_only(config: &Config) -> Result<Restored, RestoreError> {
-    restore_with(config, |tier| corelog::tier::restore_read_only(&config.data, tier))
+    restore_with(config, |tier| corelog::internal::restore_read_only(&config.data, tier))
 }
 
 /// Restores with `fill`. If the caller is root and the data directory exists, this runs as the
@@ -64,7 +67,7 @@ fn restore_with(
         let tier = config.tier.open()?.ok_or(RestoreError::NoTier)?;
         private_dir::create_and_fill(
             &config.data,
-            corelog::durable::DATA_DIR_MODE,
+            corelog::internal::durable::DATA_DIR_MODE,
             engine::RestoreError::Io,
             || fill(&tier),
         )
@@ -112,13 +115,13 @@ pub enum ProcedureError {
     TakeOver(#[source] TakeOverError),
     /// The take-over is complete, but the directory does not open.
     #[error("the bucket is taken over, but the directory does not open: {0}")]
-    Open(#[source] engine::OpenError),
+    Open(#[source] corelog::error::OpenError),
     /// The hand-over failed.
     #[error("{0}")]
     HandOver(#[source] HandOverError),
 }
 
-/// Makes the stopped data directory the owner of its bucket: see [`corelog::tier::take_over`].
+/// Makes the stopped data directory the owner of its bucket: see [`corelog::internal::take_over`].
 ///
 /// # Errors
 /// See [`ProcedureError`].
@@ -128,7 +131,8 @@ pub fn take_over(
 ) -> Result<TakenOver, ProcedureError> {
     let owned = [names::CATALOG_FILE, names::LOCK_FILE].map(|name| config.data.join(name));
     with_tier(config, owned.iter().find(|file| file.exists()).unwrap_or(&config.data), |tier| {
-        corelog::tier::take_over(&config.data, tier, on_divergence).map_err(|error| match error {
+        corelog::internal::take_over(&config.data, tier, on_divergence).map_err(|error| match error
+        {
             TakeOverError::Lock(LockError::Held { dir, pid }) => {
                 ProcedureError::Running { dir, pid }
             }
@@ -138,7 +142,7 @@ pub fn take_over(
 }
 
 /// Uploads all contents of the stopped data directory, including the users: see
-/// [`corelog::tier::hand_over`].
+/// [`corelog::internal::hand_over`].
 ///
 /// # Errors
 /// See [`ProcedureError`]. It gives up after two minutes without progress.
@@ -152,14 +156,15 @@ pub fn hand_over(
     // Opening a directory without a catalog would create an empty one.
     with_tier(config, &config.data.join(names::CATALOG_FILE), |tier| {
         let builder = offline_engine_builder(config);
-        corelog::tier::hand_over(builder, tier, HAND_OVER_TIMEOUT, on_progress).map_err(|error| {
-            match error {
-                HandOverError::Open(engine::OpenError::Lock(LockError::Held { dir, pid })) => {
-                    ProcedureError::Running { dir, pid }
-                }
+        corelog::internal::hand_over(builder, tier, HAND_OVER_TIMEOUT, on_progress).map_err(
+            |error| match error {
+                HandOverError::Open(corelog::error::OpenError::Lock(LockError::Held {
+                    dir,
+                    pid,
+                })) => ProcedureError::Running { dir, pid },
                 error => ProcedureError::HandOver(error),
-            }
-        })
+            },
+        )
     })
 }
 

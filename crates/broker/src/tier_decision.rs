@@ -4,9 +4,9 @@
 use std::io;
 use std::path::Path;
 
-use corelog::format::names;
-use corelog::format::tier::{OWNER_FILE, SAVED_CATALOG_FILE};
-use corelog::tier::{CatalogConflict, needs_take_over};
+use corelog::internal::format::names;
+use corelog::internal::format::tier::{OWNER_FILE, SAVED_CATALOG_FILE};
+use corelog::internal::{CatalogConflict, needs_take_over};
 
 use crate::Config;
 use crate::backup::offline;
@@ -92,7 +92,7 @@ impl TierDecision {
                      `corelog-broker tier take-over` with its --data and --tier",
                 ));
             }
-            corelog::durable::create_dir(&data.join(self.marker_dir_name()), 0o755)
+            corelog::internal::durable::create_dir(&data.join(self.marker_dir_name()), 0o755)
                 .map_err(|it| it.source)
         };
         let stored = offline::run_as_catalog_owner(config, store).map_err(io::Error::other)?;

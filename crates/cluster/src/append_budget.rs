@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use corelog::Watchdog;
+use corelog::internal::Watchdog;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 

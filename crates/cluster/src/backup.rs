@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog::Client;
-use corelog::backup::Expected;
+use corelog::internal::Expected;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::shared_state::RunningNode;

@@ -10,7 +10,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use corelog::consumers::ConsumerKey;
-use corelog::error::{OffsetError, Unavailable};
+use corelog::internal::{OffsetError, Unavailable};
 use corelog::{Ack, Client};
 use futures_util::future::try_join_all;
 
@@ -169,7 +169,9 @@ async fn write_offset_to_engine(
     node: &RunningNode,
     (partition, consumer, offset): (PartitionIncarnation, Consumer, Option<u64>),
 ) -> io::Result<()> {
-    use corelog::error::storage::OffsetError::{GroupIsGone, NothingStored, OutOfRange, TooMany};
+    use corelog::internal::storage::OffsetError::{
+        GroupIsGone, NothingStored, OutOfRange, TooMany,
+    };
     let put = call_if_incarnation_exists(node, partition, |client| async move {
         let call = || match offset {
             Some(offset) => {

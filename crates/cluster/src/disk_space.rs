@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
-use corelog::volumes::{Volume, Volumes};
+use corelog::internal::volumes::{Volume, Volumes};
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 
 use crate::net::IO_TIMEOUT;

@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corelog::PartitionId;
-use corelog::repair::{AcceptedLoss, RepairSource, SourceError};
-use corelog::replication::Coordinator;
+use corelog::internal::{AcceptedLoss, Coordinator, RepairSource, SourceError};
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 

@@ -1,6 +1,6 @@
 //! The errors of replicated writes.
 
-use corelog::error::FormatError;
+use corelog::internal::FormatError;
 
 /// The maximum size of the embedding application's `Record`, and of one change of the catalog.
 pub(crate) const COMMAND_BYTES_MAX: usize = 48 << 20;

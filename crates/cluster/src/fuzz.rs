@@ -2,7 +2,7 @@
 
 use std::io::Cursor;
 
-use corelog::format::checksum::xxh3;
+use corelog::internal::format::checksum::xxh3;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -10,7 +10,7 @@ use std::time::Instant;
 use corelog::PartitionId;
 use corelog::consumers::ConsumerKey;
 use corelog::error::ChangeError;
-use corelog::format::admit;
+use corelog::internal::format::admit;
 use corelog::streams::Catalog;
 use tokio::sync::oneshot;
 

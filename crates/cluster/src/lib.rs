@@ -1,6 +1,8 @@
 //! Replicates a Corelog engine across nodes. [openraft] does all consensus, with one Raft group for
 //! the whole cluster: it adds availability, not write capacity.
 //!
+//! This crate is internal, and its API may change in any release. Programs depend on `corelog`.
+//!
 //! Open the engine as a [state machine](corelog::EngineBuilder::state_machine), start a [`Node`] on
 //! it, and make every change through its [`Cluster`] handle. Read from the engine directly, while
 //! [`Cluster::serves`] returns true. [`administer`] initialises a cluster and changes its members,
@@ -77,7 +79,7 @@ pub use restore::{expect_empty_partition, restore};
 pub use status::{Member, Role, Status};
 
 /// The subdirectory of a data directory that holds the Raft log and the checkpoint.
-pub const DIRECTORY: &str = corelog::format::names::CLUSTER_DIR;
+pub const DIRECTORY: &str = corelog::internal::format::names::CLUSTER_DIR;
 
 /// True if the data directory `data` holds a cluster's state. Its engine must then be opened as a state
 /// machine, since it may have batches that were never committed.

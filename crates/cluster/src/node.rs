@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corelog::error::ChangeError;
-use corelog::replication::Proposal;
-use corelog::{Client, Engine, durable};
+use corelog::internal::{Proposal, durable};
+use corelog::{Client, Engine};
 use tokio::sync::{mpsc, watch};
 
 use crate::disk_space::DiskMonitor;
@@ -292,7 +292,7 @@ async fn propose_catalog_changes(node: &RunningNode, proposals: &mut mpsc::Recei
         if planned.rows().len() > COMMAND_BYTES_MAX {
             let error =
                 io::Error::other("the change exceeds 48 MiB; change fewer partitions at a time");
-            planned.finish(Err(corelog::error::CatalogError::Store(error.into()).into()));
+            planned.finish(Err(corelog::internal::CatalogError::Store(error.into()).into()));
             continue;
         }
         let result =

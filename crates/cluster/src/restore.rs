@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use corelog::replication::OfflineReplica;
+use corelog::internal::OfflineReplica;
 use futures_util::FutureExt;
 use futures_util::future::select_ok;
 use openraft::async_runtime::WatchReceiver;

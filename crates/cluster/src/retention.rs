@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use corelog::replication::{Deletion, PlannedStart};
+use corelog::internal::{Deletion, PlannedStart};
 use futures_util::future::join_all;
 
 use crate::WriteError;

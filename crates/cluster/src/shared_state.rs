@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use corelog::Client;
 use corelog::consumers::ConsumerKey;
-use corelog::replication::Proposal;
+use corelog::internal::Proposal;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;

@@ -6,7 +6,8 @@ use std::fmt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use corelog::error::{LockError, OpenError, PollError};
+use corelog::error::{OpenError, PollError};
+use corelog::internal::LockError;
 use corelog::{Ack, Client, Engine, EngineBuilder, Limits, PartitionId, Poll};
 
 use crate::changes::read_snapshot;

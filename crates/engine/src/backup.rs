@@ -1,7 +1,7 @@
 //! Online backups, from [`Client::backup`](crate::Client::backup).
 //!
 //! ```no_run
-//! # fn example(client: &corelog::Client) -> Result<(), corelog::error::BackupError> {
+//! # fn example(client: &corelog::Client) -> Result<(), corelog::internal::BackupError> {
 //! let report = client.backup("/srv/backups/monday").wait()?;
 //! println!("{} partitions, {} bytes copied", report.partitions, report.copied_bytes);
 //! # Ok(())
@@ -33,9 +33,6 @@
 //! An interrupted backup contains the file `BACKUP-INCOMPLETE`, and the engine refuses to open it.
 //! Every batch is verified. That file also stays if a log has a hole or damage that the bucket cannot
 //! fill, and whose loss was not accepted. The backup then saves everything else, and fails with a
-//! [`Shortfall`]. The engine records the damage too.
+//! [`Shortfall`](crate::internal::Shortfall). The engine records the damage too.
 
-pub use crate::api::backup::Backup;
-#[doc(hidden)]
-pub use crate::lifecycle::backup::Expected;
-pub use crate::lifecycle::backup::{BackupOptions, BackupProgress, BackupReport, Shortfall};
+pub use crate::lifecycle::backup::BackupOptions;

@@ -3,7 +3,7 @@
 //! The crate `corelog-tier` has the stores. `docs/tiering.md` describes operation and failures.
 //!
 //! ```no_run
-//! # fn example(store: impl corelog::tier::store::ObjectStore + Send + Sync)
+//! # fn example(store: impl corelog::internal::store::ObjectStore + Send + Sync)
 //! # -> Result<(), Box<dyn std::error::Error>> {
 //! use corelog::Engine;
 //! use corelog::tier::{Tier, restore};
@@ -24,18 +24,9 @@
 //!
 //! | Situation | Procedure |
 //! | --- | --- |
-//! | The directory is lost | [`restore`]; for a drill, [`restore_read_only`] |
-//! | The directory is a backup or an older copy, or is fenced | [`take_over`] |
-//! | The node is moving to another machine | [`hand_over`], then [`restore`] |
+//! | The directory is lost | [`restore`]; for a drill, [`restore_read_only`](crate::internal::restore_read_only) |
+//! | The directory is a backup or an older copy, or is fenced | [`take_over`](crate::internal::take_over) |
+//! | The node is moving to another machine | [`hand_over`](crate::internal::hand_over), then [`restore`] |
 
-pub use crate::api::hand_over::report::HandOverProgress;
-pub use crate::api::hand_over::{hand_over, hand_over_while};
-pub use crate::lifecycle::tier::deletion_restrictions::needs_take_over;
-pub use crate::lifecycle::tier::restore::{Restored, RestoredLog, restore, restore_read_only};
+pub use crate::lifecycle::tier::restore::restore;
 pub use crate::lifecycle::tier::settings::Tier;
-pub use crate::lifecycle::tier::take_over::report::{Adjustment, Divergence, TakenOver};
-pub use crate::lifecycle::tier::take_over::{OnDivergence, take_over};
-pub use crate::lifecycle::tier::worker::TierStatus;
-pub use crate::lifecycle::tier::worker::catalog_conflict::CatalogConflict;
-pub use corelog_io::store;
-pub use corelog_storage::TierStats;

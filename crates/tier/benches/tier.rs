@@ -9,8 +9,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corelog::internal::TierStats;
 use corelog::machine::Runtime;
-use corelog::tier::{Tier, TierStats};
+use corelog::tier::Tier;
 use corelog::{Ack, BatchBuilder, Bytes, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 use corelog_tier::Store;
 use futures_util::{StreamExt, TryStreamExt, stream};

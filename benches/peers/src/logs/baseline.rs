@@ -9,7 +9,7 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use ::corelog::format::{BatchBuilder, UnverifiedBatch};
+use ::corelog::internal::format::{BatchBuilder, UnverifiedBatch};
 use rustix::fs::{Advice, OFlags, fadvise};
 
 use super::corelog::messages;

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Mutex;
 
-use corelog::calls::AppendCall;
+use corelog::internal::AppendCall;
 use corelog::machine::Runtime;
 use corelog::{Ack, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 use futures_lite::future::block_on;

@@ -195,7 +195,7 @@ type RecordSink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), BoxError>;
 /// Fails on a file system that may ignore O_DSYNC, so that no time is reported for a sync that did
 /// not happen.
 fn require_dsync(dir: &Path) -> Result<(), BoxError> {
-    use ::corelog::machine::SyncMethod;
+    use ::corelog::internal::SyncMethod;
     match SyncMethod::safe_at(dir).contains(&SyncMethod::Dsync) {
         true => Ok(()),
         false => Err("the durable baselines need ext4, XFS or btrfs".into()),

@@ -7,9 +7,10 @@
 use std::fs;
 use std::sync::LazyLock;
 
-use corelog::format::checksum::xxh3;
-use corelog::format::tier::{CATALOG_KEY, manifest_key};
-use corelog::tier::{Tier, restore, restore_read_only};
+use corelog::internal::format::checksum::xxh3;
+use corelog::internal::format::tier::{CATALOG_KEY, manifest_key};
+use corelog::internal::restore_read_only;
+use corelog::tier::{Tier, restore};
 use corelog_tier::Store;
 use libfuzzer_sys::fuzz_target;
 use tempfile::TempDir;

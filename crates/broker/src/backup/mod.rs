@@ -21,7 +21,8 @@ use std::path::{Path, PathBuf};
 
 use corelog::Client;
 use corelog::backup::BackupOptions;
-use corelog::error::{CloseError, IoError, OpenError};
+use corelog::error::OpenError;
+use corelog::internal::{CloseError, IoError};
 use corelog::tier::Tier;
 use corelog_cluster::{Cluster, expected_in_backup};
 
@@ -184,7 +185,7 @@ fn write_backup(
     tier: Option<&Tier>,
     request: &BackupRequest,
 ) -> Result<BackupReport, String> {
-    use corelog::error::BackupError::{Closed, Incomplete, Io, NoTier, Store};
+    use corelog::internal::BackupError::{Closed, Incomplete, Io, NoTier, Store};
     let to = &request.destination;
     let expected = expected_in_backup(data, client, cluster);
     let backup = || client.backup_expecting(to, request.options, tier, expected);
@@ -218,7 +219,7 @@ fn write_backup(
                 to.display()
             ),
             Incomplete { .. } => error.to_string(),
-            _ if to.join(corelog::format::INCOMPLETE_BACKUP_FILE).exists() => {
+            _ if to.join(corelog::internal::format::INCOMPLETE_BACKUP_FILE).exists() => {
                 format!("{error}; {} holds an incomplete backup", to.display())
             }
             _ => error.to_string(),

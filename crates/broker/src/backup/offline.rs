@@ -6,10 +6,10 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use corelog::error::{CloseError, IoError, LockError, OpenError};
-use corelog::format::INCOMPLETE_BACKUP_FILE;
-use corelog::format::names;
-use corelog::machine::{Resources, raise_soft_limits};
+use corelog::error::OpenError;
+use corelog::internal::format::{INCOMPLETE_BACKUP_FILE, names};
+use corelog::internal::{CloseError, IoError, LockError, raise_soft_limits};
+use corelog::machine::Resources;
 use corelog::tier::Tier;
 use corelog::{Engine, EngineBuilder};
 use corelog_cli::progress::{self, Amount};

@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use corelog::Client;
+use corelog::internal::{IoClass, LogSize, OpenProgress};
 use corelog::repair::Scrubber;
-use corelog::stats::{IoClass, LogSize, OpenProgress};
 use corelog_cli::progress::{self, Amount, Status, Watch};
 use corelog_cli::units::HumanBytes;
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use corelog::repair::ScrubReport;
+use corelog::internal::ScrubReport;
 
 use super::progress::{Work, watch_broker};
 use super::socket;

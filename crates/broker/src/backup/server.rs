@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog::Client;
-use corelog::proven;
+use corelog::internal::proven;
 use corelog::repair::Scrubber;
 
 use super::progress::{Measurement, Work};

@@ -31,8 +31,8 @@ use super::progress::{Measurement, Work};
 use super::{BackupErrorKind, BackupReport, BackupRequest, io_error};
 use crate::losses::requests as losses;
 use corelog::backup::BackupOptions;
-use corelog::format::names;
-use corelog::proven;
+use corelog::internal::format::names;
+use corelog::internal::proven;
 
 pub(crate) const FILE_NAME: &str = names::CONTROL_SOCKET;
 pub(super) const SCRUB_COMMAND: &[u8] = b"scrub\0";

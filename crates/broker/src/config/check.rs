@@ -4,8 +4,8 @@
 use std::io::ErrorKind;
 
 use corelog::Ack;
-use corelog::format::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
-use corelog::machine::usable_cpus;
+use corelog::internal::format::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
+use corelog::internal::usable_cpus;
 
 use super::options::option_index_of;
 use super::{ConfigError, Settings};

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::ArgMatches;
 use clap::error::ErrorKind;
 use corelog::TopicConfig;
-use corelog::tier::OnDivergence;
+use corelog::internal::OnDivergence;
 use corelog_cli::{completions, manual};
 use corelog_cluster::Action;
 

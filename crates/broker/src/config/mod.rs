@@ -77,7 +77,7 @@ pub struct Settings {
     /// Whether the restore leaves the bucket unmodified.
     pub read_only: bool,
     /// Run `tier take-over` instead of serving, which makes the data directory the bucket's owner.
-    pub take_over: Option<corelog::tier::OnDivergence>,
+    pub take_over: Option<corelog::internal::OnDivergence>,
     /// Run `tier hand-over` instead of serving, which uploads all local data to the bucket.
     pub hand_over: bool,
     /// Make the running broker scrub its data, instead of serving.

@@ -11,7 +11,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use corelog::format::names;
+use corelog::internal::format::names;
 
 use super::hash::{Hasher, parse};
 use crate::private_file;

@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 
 use corelog::PartitionId;
 use corelog::error::storage::AppendError;
-use corelog::format::parse_file_name;
+use corelog::internal::format::parse_file_name;
 use corelog::stats::EngineStats;
 use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;

@@ -10,9 +10,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use corelog::PartitionId;
-use corelog::error::{AppendError, TierError, storage};
-use corelog::format::names;
-use corelog::stats::{Condition, EngineStats, Operation, Verdict};
+use corelog::error::{AppendError, storage};
+use corelog::internal::format::names;
+use corelog::internal::{Condition, Operation, TierError, Verdict};
+use corelog::stats::EngineStats;
 
 use append_failures::AppendFailures;
 pub(crate) use consumer_names::ConsumerNames;

@@ -10,8 +10,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog::consumers::ConsumerKey;
-use corelog::format::{ACCEPT_LOSS, JOURNAL_DIR};
-use corelog::stats::{Condition, EngineStats};
+use corelog::internal::Condition;
+use corelog::internal::format::{ACCEPT_LOSS, JOURNAL_DIR};
+use corelog::stats::EngineStats;
 use corelog::{Client, PartitionId};
 
 use crate::shared_state::SharedState;

@@ -6,7 +6,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
-use corelog::machine::trim_heap;
+use corelog::internal::trim_heap;
 
 use super::MIB;
 use crate::process_stats::resident_bytes;

@@ -1,7 +1,8 @@
 //! Divides the memory among the process, the clients, the engine and oversized batches.
 
 use corelog::Limits;
-use corelog::machine::{Resources, usable_cpus};
+use corelog::internal::usable_cpus;
+use corelog::machine::Resources;
 use corelog::tier::Tier;
 
 use super::{ClientsMay, MIB, OversizedBatchBudget};

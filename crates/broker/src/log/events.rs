@@ -12,9 +12,8 @@ use super::rate_limit::RateLimiter;
 use crate::BackupReport;
 use crate::limits::MemoryShortage;
 use corelog::PartitionId;
-use corelog::consumers::{ClientId, ConsumerKey};
-use corelog::stats::RetentionHold;
-use corelog::streams::Resolved;
+use corelog::consumers::ConsumerKey;
+use corelog::internal::{ClientId, Resolved, RetentionHold};
 
 /// Logs the event `$name`, if its level is enabled and its rate limit allows it.
 macro_rules! log_event {

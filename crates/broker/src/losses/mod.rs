@@ -6,8 +6,8 @@ pub(crate) mod requests;
 
 use std::time::{Duration, Instant};
 
-use corelog::format::tier::{OWNER_FILE, READ_ONLY_FILE};
-use corelog::repair::LossId;
+use corelog::internal::LossId;
+use corelog::internal::format::tier::{OWNER_FILE, READ_ONLY_FILE};
 
 use self::requests::{LossRow, LossStatus, Reply, Request};
 use crate::Config;

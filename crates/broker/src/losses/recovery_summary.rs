@@ -1,7 +1,8 @@
 //! Describes what recovery found and changed when the `losses` command opened the directory itself.
 //! This is printed, because the command writes no log.
 
-use corelog::stats::{OpenDamage, OpenReport, OpenSummary};
+use corelog::internal::{OpenReport, OpenSummary};
+use corelog::stats::OpenDamage;
 
 /// Returns one line for each partition in which recovery found damage or removed data.
 pub(super) fn describe(opened: &OpenSummary) -> Vec<String> {

@@ -5,7 +5,9 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use corelog::repair::{Decision, Effective, Loss, LossId, LossState, accept_losses, survey_losses};
+use corelog::internal::{
+    Decision, Effective, Loss, LossId, LossState, accept_losses, survey_losses,
+};
 use corelog::{Client, PartitionId};
 use corelog_cluster::{Cluster, expect_empty_partition, is_member};
 use futures_lite::future::block_on;

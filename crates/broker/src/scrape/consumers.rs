@@ -5,7 +5,8 @@ use std::collections::{BinaryHeap, HashMap};
 
 use corelog::PartitionId;
 use corelog::consumers::{ConsumerKey, ConsumerKind};
-use corelog::stats::{EngineStats, ShardStats};
+use corelog::internal::ShardStats;
+use corelog::stats::EngineStats;
 use corelog::streams::Catalog;
 
 use super::metric_families::{MetricDescriptor, MetricFamilies, MetricKind};

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use corelog::format::names;
-use corelog::volumes::{Volume, Volumes};
+use corelog::internal::format::names;
+use corelog::internal::volumes::{Volume, Volumes};
 
 use super::metric_families::{MetricDescriptor, MetricFamilies, MetricKind};
 use crate::sync::lock;

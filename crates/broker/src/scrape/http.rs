@@ -15,7 +15,8 @@ use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
 use corelog::Client;
-use corelog::stats::{EngineStats, OpenProgress};
+use corelog::internal::OpenProgress;
+use corelog::stats::EngineStats;
 
 use super::disks::{self, Disks};
 use super::metric_families::MetricFamilies;

@@ -1,7 +1,7 @@
 //! `GET /options/SCOPE`: lists the supported options of a topic, stream or user as JSON. The list
 //! equals the reply to DESCRIBE_OPTIONS for a client whose SDK the broker does not recognise.
 
-use corelog::streams::{OptionDescription, OptionKeys, OptionScope};
+use corelog::internal::{OptionDescription, OptionKeys, OptionScope};
 use serde_json::{Value, json};
 
 /// An encoded option value starts with its kind and its length, which take this many bytes.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corelog::PartitionId;
-use corelog::stats::LogSize;
+use corelog::internal::LogSize;
 use corelog::streams::Catalog;
 
 use super::metric_families::{MetricDescriptor, MetricFamilies, MetricKind};

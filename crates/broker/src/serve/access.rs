@@ -3,9 +3,9 @@
 
 use std::borrow::Cow;
 
-use corelog::consumers::Member;
-use corelog::format::Identifier;
-use corelog::streams::{Catalog, Resolved};
+use corelog::internal::format::Identifier;
+use corelog::internal::{Member, Resolved};
+use corelog::streams::Catalog;
 
 use super::ShardServer;
 use super::permission_rules::{self, PermissionRule, TargetResource};

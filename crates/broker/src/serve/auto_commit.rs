@@ -2,7 +2,8 @@
 //! reached the client.
 
 use corelog::PartitionId;
-use corelog::consumers::{ConsumerKey, Member, ProvisionalCommit};
+use corelog::consumers::ConsumerKey;
+use corelog::internal::{Member, ProvisionalCommit};
 
 use super::ShardServer;
 

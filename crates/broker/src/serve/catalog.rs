@@ -6,10 +6,9 @@ use super::{HandlerResult, ShardServer, partitions};
 use crate::wire::command::{self, CreateStream, CreateTopic, TopicPath, UpdateStream, UpdateTopic};
 use crate::wire::response::{self, Response, UsageTotals, put_u32};
 use crate::wire::status::{self, Failure, Status};
-use corelog::error::OptionError;
-use corelog::format::OptionsBlock;
-use corelog::stats::{LogSize, Scope};
-use corelog::streams::{Catalog, OptionKeys, TopicInfo, TopicOptions};
+use corelog::internal::format::OptionsBlock;
+use corelog::internal::{LogSize, OptionError, OptionKeys, Scope, TopicInfo, TopicOptions};
+use corelog::streams::Catalog;
 use corelog::{PartitionId, TopicConfig};
 
 /// Partition statistics, with totals per topic and stream. The totals are computed in one pass,

@@ -7,8 +7,8 @@ use crate::session::Session;
 use crate::wire::command::{CreateGroup, GroupPath, TopicPath};
 use crate::wire::response::{self, Response};
 use crate::wire::status::{self, Failure, Status};
-use corelog::consumers::{ClientId, GroupId, InitialHold, Member};
-use corelog::streams::{Catalog, GroupInfo};
+use corelog::internal::{ClientId, GroupId, GroupInfo, InitialHold, Member};
+use corelog::streams::Catalog;
 
 pub(super) async fn create(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let CreateGroup { topic: path, name } = CreateGroup::decode(body)?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use corelog::consumers::ClientId;
+use corelog::internal::ClientId;
 
 use super::ShardServer;
 use crate::deduplication::RecentWrites;

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog::error::{AppendError, GroupPollError, PollError, storage};
+use corelog::error::{AppendError, PollError, storage};
+use corelog::internal::format::{Identifier, Partitioning, PollingKind, PollingStrategy};
+use corelog::internal::{GroupId, GroupPollError, Member};
 
 use super::access::AccessPermit;
 use super::auto_commit::UnconfirmedCommit;
@@ -18,8 +20,7 @@ use crate::shared_state::SharedState;
 use crate::wire::command::{Flush, PollMessages, SendMessages};
 use crate::wire::response::{Response, ResponseBody, encode_send_confirmation, put_u32, put_u64};
 use crate::wire::status::{self, Failure, Status};
-use corelog::consumers::{ConsumerKey, ConsumerKind, GroupId, Member};
-use corelog::format::{Identifier, Partitioning, PollingKind, PollingStrategy};
+use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::{Ack, PartitionId, Poll, Records};
 
 /// The partition id in the reply when a group member polls a partition that is not assigned to it.

@@ -49,11 +49,12 @@ use crate::wire::frame::{ClientEvictionReason, FRAME_BYTES_MAX, Request};
 use crate::wire::operation::{Command, Operation, Query, is_replicated_operation_code};
 use crate::wire::response::Response;
 use crate::wire::status::{self, Failure, Status};
-use corelog::consumers::{ConsumerKey, Groups};
+use corelog::consumers::ConsumerKey;
 use corelog::error::ChangeError;
-use corelog::format::checksum::xxh3;
-use corelog::format::{Identifier, Partitioning};
-use corelog::streams::{Catalog, Resolved, Router, TopicInfo};
+use corelog::internal::format::checksum::xxh3;
+use corelog::internal::format::{Identifier, Partitioning};
+use corelog::internal::{Groups, Resolved, Router, TopicInfo};
+use corelog::streams::Catalog;
 use corelog::{Client, PartitionId, ShardContext};
 use corelog_cluster::Cluster;
 

@@ -1,6 +1,6 @@
 //! Stores, deletes and returns the offsets of consumers and groups.
 
-use corelog::error::GroupOffsetError;
+use corelog::internal::{GroupId, GroupOffsetError, Member};
 
 use super::access::AccessPermit;
 use super::cluster::ConsumerOffsetReplicationGuard;
@@ -9,7 +9,7 @@ use crate::session::Session;
 use crate::wire::command::{ConsumerOffsetPath, MalformedBody, StoreOffset};
 use crate::wire::response::{Response, put_u32, put_u64};
 use crate::wire::status::{self, Failure, Status};
-use corelog::consumers::{ConsumerKey, ConsumerKind, GroupId, Member};
+use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::{Ack, PartitionId};
 
 /// The failure for a malformed request and for a missing stream, topic, partition or group. Apache

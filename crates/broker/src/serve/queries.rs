@@ -6,8 +6,7 @@ use crate::wire::command::{MalformedBody, Reader};
 use crate::wire::operation::Query;
 use crate::wire::response::{self, ClientInfo, Response, ServerStats, put_u32};
 use crate::wire::status::{self, Failure, Status};
-use corelog::stats::Scope;
-use corelog::streams::{OptionKeys, OptionScope};
+use corelog::internal::{OptionKeys, OptionScope, Scope};
 
 pub(super) async fn handle(
     server: &ShardServer,

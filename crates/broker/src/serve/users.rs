@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use corelog::format::Identifier;
+use corelog::internal::format::Identifier;
 
 use super::catalog::require_no_options;
 use super::{HandlerResult, ShardServer};

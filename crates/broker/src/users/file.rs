@@ -7,7 +7,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use corelog::format::broker::{EnvelopeError, USERS_FILE, decode_users, encode_users};
+use corelog::internal::format::broker::{EnvelopeError, USERS_FILE, decode_users, encode_users};
 use serde::{Deserialize, Serialize};
 
 use super::table::UserTable;

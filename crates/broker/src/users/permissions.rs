@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog::streams::{Identity, Resolved};
+use corelog::internal::{Identity, Resolved};
 use serde::{Deserialize, Serialize};
 
 /// A set of permissions, with one bit each in the protocol's order. A grant on a stream uses the

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use corelog::format::Identifier;
+use corelog::internal::format::Identifier;
 
 use super::permissions::Permissions;
 use super::user::{Token, User};

@@ -5,7 +5,7 @@ use std::io;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use corelog::format::Identifier;
+use corelog::internal::format::Identifier;
 use serde::{Deserialize, Serialize};
 
 use super::permissions::{PermissionFlags, Permissions};

@@ -1,6 +1,6 @@
 //! The supported protocol versions, and the differences between SDK versions.
 
-use corelog::streams::OptionKeys;
+use corelog::internal::OptionKeys;
 
 /// The protocol version 0.11.0, encoded as in a login: `major << 20 | minor << 10 | patch`.
 pub(crate) const VERSION: u32 = 11 << 10;

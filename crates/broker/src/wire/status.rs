@@ -1,8 +1,9 @@
 //! The protocol's error codes, and how the engine's errors map to them.
 
-use corelog::error::{
-    AppendError, CatalogItem, ChangeError, ControlError, FailureReason, FormatErrorKind,
-    GroupError, OffsetError, OptionError, PollError, Unavailable, storage,
+use corelog::error::{AppendError, ChangeError, PollError};
+use corelog::internal::{
+    CatalogItem, ControlError, FailureReason, FormatErrorKind, GroupError, OffsetError,
+    OptionError, Unavailable, storage,
 };
 use corelog_cluster::WriteError;
 

@@ -192,7 +192,7 @@ fn names_with_equal_hashes_have_their_own_offsets() {
     drop(client);
     broker.restart();
     let mut client = broker.log_in();
-    let hash = numbered_consumer(corelog::format::checksum::xxh32(b"device-41588"));
+    let hash = numbered_consumer(corelog::internal::format::checksum::xxh32(b"device-41588"));
     assert_eq!(stored_offset(&mut client, &hash), Some(1));
     assert_eq!(poll_next(&mut client, &second, 9), [0, 1, 2]);
     assert_eq!(stored_offset(&mut client, &first), Some(1));

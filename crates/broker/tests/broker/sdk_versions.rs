@@ -1,7 +1,7 @@
 //! Tests the requests in which Iggy clients of version 0.11.0 and later differ from the pre-release
 //! 0.11.0-edge.4.
 
-use corelog::format::{HeaderValue, OptionsBuilder};
+use corelog::internal::format::{HeaderValue, OptionsBuilder};
 
 use crate::client::{PASSWORD, encode_name, encode_string_id, join};
 use crate::messages::{STREAM, create_test_topic, encode_topic_path, options_block};

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use corelog::format::tier::OWNER_FILE;
+use corelog::internal::format::tier::OWNER_FILE;
 use corelog_broker::config::{self, ConfigError, Settings};
 use corelog_testkit::command_line::{self, Help};
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use corelog::format::broker::{decode_users, encode_users};
+use corelog::internal::format::broker::{decode_users, encode_users};
 use corelog_broker::{Broker, Config, RootPassword};
 use corelog_testkit::broker::Signal;
 

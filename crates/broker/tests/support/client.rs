@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use corelog::format::checksum::xxh3;
+use corelog::internal::format::checksum::xxh3;
 use corelog_testkit::wait::WAIT_TIMEOUT;
 
 /// The length of a frame header, in bytes.

@@ -119,9 +119,9 @@ pub(crate) fn parse_poll(reply: &Reply) -> PollReply {
 
 /// Encodes an options block with string values.
 pub(crate) fn options_block(options: &[(&str, &str)]) -> Vec<u8> {
-    let mut block = corelog::format::OptionsBuilder::new();
+    let mut block = corelog::internal::format::OptionsBuilder::new();
     for (key, value) in options {
-        block.push(key, corelog::format::HeaderValue::String(value)).unwrap();
+        block.push(key, corelog::internal::format::HeaderValue::String(value)).unwrap();
     }
     block.block().bytes().to_vec()
 }

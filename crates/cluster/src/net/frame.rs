@@ -5,8 +5,8 @@ use std::io::{self, IoSlice};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
-use corelog::format::BATCH_BYTES_MAX;
-use corelog::format::checksum::xxh3;
+use corelog::internal::format::BATCH_BYTES_MAX;
+use corelog::internal::format::checksum::xxh3;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog::format::{BATCH_BYTES_MAX, BatchHeader};
+use corelog::internal::format::{BATCH_BYTES_MAX, BatchHeader};
 use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use serde::{Deserialize, Serialize};
 

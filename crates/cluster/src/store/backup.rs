@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use corelog::Client;
-use corelog::backup::Expected;
+use corelog::internal::Expected;
 use openraft::EntryPayload;
 
 use super::checkpoint::Checkpoint;

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use corelog::Poll;
-use corelog::format::{BatchHeader, UnverifiedBatch};
-use corelog::stats::Condition;
+use corelog::internal::Condition;
+use corelog::internal::format::{BatchHeader, UnverifiedBatch};
 
 use super::Store;
 use super::engine_calls::{offset_after_damage, partition_error, retry};

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use corelog::error::PollError;
 use corelog::error::storage::PollError::Corrupt;
-use corelog::replication::{Log, LogBounds};
+use corelog::internal::LogBounds;
+use corelog::replication::Log;
 use corelog::{Ack, Poll};
 use futures_util::future::try_join_all;
 use openraft::type_config::alias::StoredMembershipOf;

@@ -8,8 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog::Ack;
-use corelog::format::broker::{EnvelopeError, checkpoint_header, decode_checkpoint_beside};
-use corelog::format::names;
+use corelog::internal::format::broker::{
+    EnvelopeError, checkpoint_header, decode_checkpoint_beside,
+};
+use corelog::internal::format::names;
 use openraft::RaftSnapshotBuilder;
 use openraft::type_config::alias::SnapshotOf;
 use serde::{Deserialize, Serialize};
@@ -136,7 +138,12 @@ impl Checkpoint {
         }
         let bytes = [&checkpoint_header(self.feature_level() as u32, &body)[..], &body].concat();
         let replace = |name| {
-            corelog::replace_file(&dir.join(name), &names::replacement_name(name), &bytes, 0o600)
+            corelog::internal::replace_file(
+                &dir.join(name),
+                &names::replacement_name(name),
+                &bytes,
+                0o600,
+            )
         };
         CHECKPOINT_FILE_NAMES.into_iter().try_for_each(replace)
     }

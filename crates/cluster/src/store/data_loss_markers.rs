@@ -5,8 +5,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use corelog::durable;
-use corelog::format::names;
+use corelog::internal::durable;
+use corelog::internal::format::names;
 
 use crate::entry::PartitionIncarnation;
 

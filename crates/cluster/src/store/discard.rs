@@ -9,11 +9,9 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use corelog::durable;
-use corelog::error::ControlError;
-use corelog::error::storage::LogError;
-use corelog::format::names;
-use corelog::proven;
+use corelog::internal::format::names;
+use corelog::internal::storage::LogError;
+use corelog::internal::{ControlError, durable, proven};
 
 use super::Store;
 use super::batch_reads::ReadOutcome;

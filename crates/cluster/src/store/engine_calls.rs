@@ -5,8 +5,9 @@ use std::io;
 use std::time::Duration;
 
 use corelog::calls::Call;
-use corelog::error::storage::{LogError, TrimError};
-use corelog::error::{AppendError, ChangeError, ControlError, OffsetError, PollError, Unavailable};
+use corelog::error::{AppendError, ChangeError, PollError};
+use corelog::internal::storage::{LogError, TrimError};
+use corelog::internal::{ControlError, OffsetError, Unavailable};
 use futures_util::future::BoxFuture;
 
 use super::Store;

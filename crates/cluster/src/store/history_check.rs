@@ -16,8 +16,8 @@ use std::collections::HashMap;
 use std::io;
 use std::ops::Range;
 
-use corelog::format::BatchHeader;
-use corelog::replication::LogBounds;
+use corelog::internal::LogBounds;
+use corelog::internal::format::BatchHeader;
 use tokio::sync::Mutex;
 
 use super::batch_reads::ReadOutcome;

@@ -15,10 +15,10 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use corelog::format::names;
-use corelog::format::{generation_file_name, parse_generation_file_name};
+use corelog::PartitionId;
+use corelog::internal::format::{generation_file_name, names, parse_generation_file_name};
+use corelog::internal::{Quarantine, durable};
 use corelog::streams::Catalog;
-use corelog::{PartitionId, Quarantine, durable};
 
 use super::Store;
 use super::engine_calls::partition_error;

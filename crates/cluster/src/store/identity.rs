@@ -7,9 +7,9 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use corelog::durable;
-use corelog::format::checksum::xxh3;
-use corelog::format::names;
+use corelog::internal::durable;
+use corelog::internal::format::checksum::xxh3;
+use corelog::internal::format::names;
 use serde::{Deserialize, Serialize};
 
 use super::Store;

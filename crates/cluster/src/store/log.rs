@@ -7,7 +7,7 @@
 use std::io;
 use std::time::Instant;
 
-use corelog::format::BATCH_HEADER_LEN;
+use corelog::internal::format::BATCH_HEADER_LEN;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState};
 

@@ -121,7 +121,7 @@ pub(crate) struct StoreInner {
     /// them in order. It also owns the Raft WAL's writer.
     write_lock: tokio::sync::Mutex<WalWriter>,
     wal_client: Client,
-    quarantine: Arc<tokio::sync::Mutex<corelog::Quarantine>>,
+    quarantine: Arc<tokio::sync::Mutex<corelog::internal::Quarantine>>,
     /// Held while the checkpoint file is replaced.
     checkpoint_lock: tokio::sync::Mutex<()>,
     /// The contents of the identity files, as last stored.

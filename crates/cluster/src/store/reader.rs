@@ -7,7 +7,7 @@ use std::ops::{Bound, RangeBounds};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use corelog::repair::SourceError;
+use corelog::internal::SourceError;
 use openraft::RaftLogReader;
 
 use super::Store;

@@ -6,9 +6,9 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use corelog::error::storage::OpenError;
-use corelog::error::{ControlError, FailureReason, Unavailable};
-use corelog::{Client, Quarantine};
+use corelog::Client;
+use corelog::internal::storage::OpenError;
+use corelog::internal::{ControlError, FailureReason, Quarantine, Unavailable};
 use futures_util::future::try_join_all;
 use openraft::EntryPayload;
 use tokio::sync::{mpsc, watch};

@@ -10,8 +10,9 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use corelog::format::BatchHeader;
-use corelog::{Ack, Quarantine};
+use corelog::Ack;
+use corelog::internal::Quarantine;
+use corelog::internal::format::BatchHeader;
 
 use super::Store;
 use super::batch_reads::{ReadOutcome, verified_batches};

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog::Ack;
-use corelog::format::BatchHeader;
+use corelog::internal::format::BatchHeader;
 
 use super::discard::DiscardReason;
 use super::engine_calls::{PendingCalls, partition_error};

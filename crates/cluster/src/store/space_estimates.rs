@@ -6,7 +6,7 @@
 use std::io;
 
 use bytes::Bytes;
-use corelog::format::BatchHeader;
+use corelog::internal::format::BatchHeader;
 
 use super::Store;
 use super::engine_calls::partition_error;

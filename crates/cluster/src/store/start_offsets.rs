@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::io;
 
-use corelog::replication::PlannedStart;
+use corelog::internal::PlannedStart;
 use futures_util::future::try_join_all;
 use openraft::EntryPayload;
 

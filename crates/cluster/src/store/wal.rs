@@ -6,7 +6,7 @@
 use std::io;
 
 use bytes::Bytes;
-use corelog::format::{BATCH_HEADER_LEN, admit};
+use corelog::internal::format::{BATCH_HEADER_LEN, admit};
 use corelog::{Ack, BatchBuilder, Client, Message, PartitionId, Poll, Records};
 use serde::{Deserialize, Serialize};
 

@@ -5,14 +5,12 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use corelog::error::{CatalogError, OpenError};
-use corelog::format::names;
-use corelog::format::{
-    FRAME_HEADER_LEN, FileKind, QUARANTINE_DIR, UnverifiedBatch, parse_file_name,
+use corelog::error::OpenError;
+use corelog::internal::format::{
+    FRAME_HEADER_LEN, FileKind, QUARANTINE_DIR, UnverifiedBatch, names, parse_file_name,
 };
-use corelog::proven;
-use corelog::streams::rebuild_catalog;
-use corelog::{Engine, Limits, Quarantine, TopicConfig, durable};
+use corelog::internal::{CatalogError, Quarantine, durable, proven, rebuild_catalog};
+use corelog::{Engine, Limits, TopicConfig};
 
 use super::wal::{MIB, ReplayItem, SEGMENT_BYTES, WAL_PARTITION, WalRecord};
 use crate::{Options, events};

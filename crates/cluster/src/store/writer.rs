@@ -3,7 +3,7 @@
 use std::io;
 
 use corelog::Ack;
-use corelog::format::admit;
+use corelog::internal::format::admit;
 use openraft::storage::IOFlushed;
 use tokio::sync::mpsc;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use corelog::error::{AppendError, ChangeError, ControlError, OffsetError, Unavailable};
-use corelog::streams::TopicInfo;
+use corelog::error::{AppendError, ChangeError};
+use corelog::internal::{ControlError, OffsetError, TopicInfo, Unavailable};
 use corelog::{Ack, Client, PartitionId, TopicConfig};
 use corelog_format::OptionsBuilder;
 use corelog_io::sim::Rng;
@@ -316,7 +316,7 @@ impl<'a> SimulatedOperator<'a> {
                 Err(OffsetError::Unavailable(Unavailable::Busy)) => thread::sleep(BUSY_RETRY_DELAY),
                 Err(
                     OffsetError::Unavailable(Unavailable::Closed)
-                    | OffsetError::Storage(corelog::error::storage::OffsetError::Closed),
+                    | OffsetError::Storage(corelog::internal::storage::OffsetError::Closed),
                 ) => return Err(StopReason::EngineClosed),
                 Err(error) => return Err(StopReason::Violation(format!("{change}: {error}"))),
             }
@@ -337,7 +337,7 @@ impl<'a> SimulatedOperator<'a> {
                 }
                 Err(
                     ControlError::Unavailable(Unavailable::Closed)
-                    | ControlError::Trim(corelog::error::storage::TrimError::Closed),
+                    | ControlError::Trim(corelog::internal::storage::TrimError::Closed),
                 ) => return Err(StopReason::EngineClosed),
                 Err(error) => return Err(StopReason::Violation(format!("{change}: {error}"))),
             }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use corelog::machine::SyncMethod;
+use corelog::internal::SyncMethod;
 use corelog::{Ack, PartitionId, TopicConfig};
 use corelog_io::sim::Rng;
 

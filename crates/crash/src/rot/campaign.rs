@@ -13,7 +13,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog::Engine;
-use corelog::error::{CloseError, OpenError};
+use corelog::error::OpenError;
+use corelog::internal::CloseError;
 use corelog_format::JOURNAL_DIR;
 use corelog_io::sim::Rng;
 

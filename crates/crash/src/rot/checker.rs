@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
-use corelog::error::{AppendError, ControlError, FailureReason, PollError, Unavailable, storage};
-use corelog::stats::{OpenDamage, OpenReport};
+use corelog::error::{AppendError, PollError, storage};
+use corelog::internal::{ControlError, FailureReason, OpenReport, Unavailable};
+use corelog::stats::OpenDamage;
 use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, Poll};
 use corelog_format::BATCH_HEADER_LEN;
 use corelog_io::sim::Rng;

@@ -54,12 +54,12 @@ impl Client {
     /// Appends `batch`, exactly one batch from a `BatchBuilder`, to `partition`, and completes when
     /// it has reached the [level](crate#acknowledgement-levels) `ack`. The bytes are verified on
     /// the calling thread and passed to the owning shard without a copy. To append a polled batch
-    /// again, use [`RecordBatch::to_appendable`](crate::calls::RecordBatch::to_appendable).
+    /// again, use [`RecordBatch::to_appendable`](crate::internal::RecordBatch::to_appendable).
     ///
     /// # Errors
     /// `Refused`, with the field and its position, if the batch is invalid. `Busy` if a mailbox or
     /// an in-flight limit is full: nothing was stored, so retry. `Poisoned` after a failed write or
-    /// sync. Each variant of [`AppendError`] documents whether the batch may be stored.
+    /// sync. Each variant of [`AppendError`](crate::error::AppendError) documents whether the batch may be stored.
     ///
     /// # Cancel safety
     /// If the future is dropped, the batch is either stored whole and in order, or not at all.
@@ -122,12 +122,12 @@ impl Client {
     }
 
     /// Reads whole, verified batches in offset order, without a gap, from the position of `poll`.
-    /// The result is empty at the end of the log. [`Records`] holds memory of the shard until it is
+    /// The result is empty at the end of the log. [`Records`](crate::Records) holds memory of the shard until it is
     /// dropped.
     ///
     /// # Errors
     /// `Busy` if a mailbox is full or too many polls are in flight. `Corrupt` for damage, with its
-    /// position and the offset at which polls can resume. [`PollError`] lists the others.
+    /// position and the offset at which polls can resume. [`PollError`](crate::error::PollError) lists the others.
     ///
     /// # Cancel safety
     /// Dropping the future releases the result's memory. With [`Poll::auto_commit`], the offset may
@@ -152,7 +152,7 @@ impl Client {
     /// Completes when everything appended to `partition` before the call has reached `ack`.
     ///
     /// # Errors
-    /// [`Unavailable`], or a storage error of [`AppendError`]. `Poisoned` means that a write or
+    /// [`Unavailable`], or a storage error of [`AppendError`](crate::error::AppendError). `Poisoned` means that a write or
     /// sync failed; it is never retried.
     ///
     /// # Cancel safety
@@ -398,8 +398,8 @@ impl Client {
     ///
     /// ```
     /// # use corelog::Client;
-    /// # use corelog::stats::Scope;
-    /// # async fn example(client: &Client) -> Result<(), corelog::error::ControlError> {
+    /// # use corelog::internal::Scope;
+    /// # async fn example(client: &Client) -> Result<(), corelog::internal::ControlError> {
     /// let topic = client.figures(Scope::Topic { stream: 0, topic: 0 }).await?;
     /// let bytes: u64 = topic.iter().map(|(_, figures)| figures.bytes).sum();
     /// # Ok(())

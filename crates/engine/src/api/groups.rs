@@ -43,7 +43,7 @@ use crate::groups::{
 ///
 /// ```
 /// # use corelog::{Ack, Client, Poll};
-/// # use corelog::consumers::{ClientId, GroupId, Member};
+/// # use corelog::internal::{ClientId, GroupId, Member};
 /// # fn example(client: &Client) -> Result<(), Box<dyn std::error::Error>> {
 /// let (stream, topic, group) = client.catalog().create_group("shop", "orders", "bills").wait()?;
 /// let me = Member { group: GroupId { stream, topic, group }, client: ClientId(7) };

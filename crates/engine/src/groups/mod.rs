@@ -37,7 +37,7 @@ pub struct GroupId {
     pub stream: u32,
     /// Its topic's id.
     pub topic: u32,
-    /// The group's [`GroupInfo::id`](crate::streams::GroupInfo::id).
+    /// The group's [`GroupInfo::id`](crate::internal::GroupInfo::id).
     pub group: u32,
 }
 

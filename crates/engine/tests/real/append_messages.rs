@@ -1,6 +1,7 @@
 //! Appends of messages that the engine encodes itself.
 
-use corelog::error::{AppendError, BuildError};
+use corelog::error::AppendError;
+use corelog::internal::BuildError;
 use corelog::{Ack, BatchBuilder, HeaderValue, Message};
 use futures_lite::future::block_on;
 

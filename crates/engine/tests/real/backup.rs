@@ -9,11 +9,11 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use corelog::backup::{BackupOptions, Expected};
+use corelog::backup::BackupOptions;
 use corelog::consumers::ConsumerKey;
-use corelog::error::{BackupError, ChangeError, OpenError};
-use corelog::repair::{LossId, accept_loss};
-use corelog::streams::rebuild_catalog;
+use corelog::error::{ChangeError, OpenError};
+use corelog::internal::{BackupError, Expected, LossId, rebuild_catalog};
+use corelog::repair::accept_loss;
 use corelog::{Ack, PartitionId, Poll, TopicConfig};
 use corelog_format::segment_file_name;
 use corelog_testkit::wait::until;

@@ -5,7 +5,8 @@ use std::pin::pin;
 use std::sync::mpsc;
 use std::task::Poll as Polled;
 
-use corelog::error::{AppendError, ControlError, OffsetError, PollError, RunError, Unavailable};
+use corelog::error::{AppendError, PollError};
+use corelog::internal::{ControlError, OffsetError, RunError, Unavailable};
 use corelog::{Ack, Poll, TopicConfig};
 use corelog_testkit::wait::{WAIT_TIMEOUT, until};
 
@@ -115,7 +116,7 @@ fn blocking_calls_on_a_shard_are_refused() {
         assert!(matches!(create, Err(corelog::error::ChangeError::OnShard)), "{create:?}");
         let stats = inside.stats().wait();
         assert!(matches!(stats, Err(ControlError::Unavailable(Unavailable::OnShard))), "{stats:?}");
-        let scope = corelog::stats::Scope::Partition(PARTITION);
+        let scope = corelog::internal::Scope::Partition(PARTITION);
         let figures = inside.figures(scope).wait();
         assert!(
             matches!(figures, Err(ControlError::Unavailable(Unavailable::OnShard))),

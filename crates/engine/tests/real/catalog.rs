@@ -3,8 +3,7 @@
 use std::fs;
 
 use corelog::error::{AppendError, ChangeError, PollError};
-use corelog::stats::Scope;
-use corelog::streams::Ident;
+use corelog::internal::{Ident, Scope};
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 
 use crate::support::{

@@ -1,7 +1,7 @@
 //! A consumer gets every message: new consumers, names with equal hashes, and one consumer too many.
 
 use corelog::consumers::ConsumerKey;
-use corelog::format::{Identifier, Name};
+use corelog::internal::format::{Identifier, Name};
 use corelog::{Ack, Engine, Poll, Topic, TopicConfig};
 use corelog_testkit::wait::until;
 

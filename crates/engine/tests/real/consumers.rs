@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use corelog::consumers::ConsumerKey;
-use corelog::error::{OffsetError, storage};
+use corelog::internal::{OffsetError, storage};
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::{HeaderValue, OptionsBuilder};
 use corelog_testkit::wait::until;

@@ -4,7 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use corelog::error::{LockError, OpenError};
+use corelog::error::OpenError;
+use corelog::internal::LockError;
 use corelog::{Ack, TopicConfig};
 
 use crate::support::{

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use corelog::consumers::ConsumerKey;
 use corelog::error::OpenError;
-use corelog::stats::Scope;
+use corelog::internal::Scope;
 use corelog::{Ack, Client, Poll, TopicConfig};
 use corelog_format::{Expect, Step, scan};
 use rustix::fs::{FlockOperation, flock};
@@ -223,7 +223,7 @@ fn a_slow_startup_reports_progress_and_can_be_cancelled() {
     // The startup to cancel runs inside the progress callback of another startup, which is also
     // waiting for a file lock. This proves that cancellation is prompt: if the inner startup waited
     // until its lock timeout, the outer one, which began earlier, would time out too.
-    let listener = move |progress: corelog::stats::OpenProgress| {
+    let listener = move |progress: corelog::internal::OpenProgress| {
         if calls.fetch_add(1, Ordering::Relaxed) == 1 {
             let cancelling = builder(&cancelled_dir, 1).on_progress(|_| ControlFlow::Break(()));
             report.send((progress, cancelling.open().map(drop))).expect("the test listens");

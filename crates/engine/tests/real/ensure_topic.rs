@@ -3,7 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
-use corelog::error::{ChangeError, OptionError};
+use corelog::error::ChangeError;
+use corelog::internal::OptionError;
 use corelog::{Ack, TopicConfig};
 
 use crate::support::{

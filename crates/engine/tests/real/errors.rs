@@ -4,11 +4,10 @@ use std::io;
 use std::sync::Arc;
 
 use corelog::Error;
-use corelog::error::{
-    AppendError, ChangeError, ControlError, GroupOffsetError, IoError, IoOp, PollError,
-    ReopenError, TailError, Unavailable, storage,
+use corelog::error::{AppendError, ChangeError, PollError, TailError, storage};
+use corelog::internal::{
+    Condition, ControlError, GroupOffsetError, IoError, IoOp, ReopenError, Unavailable,
 };
-use corelog::stats::Condition;
 
 use crate::support::{PARTITION, builder, fresh_dir};
 

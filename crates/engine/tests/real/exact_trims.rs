@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use corelog::error::{ControlError, storage::TrimError};
+use corelog::internal::ControlError;
+use corelog::internal::storage::TrimError;
 use corelog::{Ack, Engine, Poll, Topic};
 
 use crate::handles::{append_numbers, offsets};

@@ -7,9 +7,11 @@ use std::sync::{Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog::consumers::{ClientId, GroupId, Member};
-use corelog::error::{GroupError, GroupOffsetError, GroupPollError, OffsetError, PollError};
-use corelog::error::{Unavailable, storage};
+use corelog::error::PollError;
+use corelog::internal::{
+    ClientId, GroupError, GroupId, GroupOffsetError, GroupPollError, Member, OffsetError,
+    Unavailable, storage,
+};
 use corelog::{Ack, Client, Engine, Limits, PartitionId, Poll, Records, TopicConfig};
 use corelog_testkit::wait::until;
 

@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use corelog::calls::Stream;
+use corelog::internal::Stream;
 use corelog::{Ack, Engine, Limits, Message, Poll, TopicConfig};
 use corelog_testkit::wait::until;
 use futures_lite::future::block_on;

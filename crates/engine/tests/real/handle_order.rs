@@ -192,7 +192,7 @@ fn a_reader_passes_a_loss_once_it_is_accepted() {
 
     let (engine, orders) = open();
     assert!(orders.read(..).any(|it| it.is_err()));
-    let id = corelog::repair::LossId::Messages(orders.id().unwrap(), 1..2);
+    let id = corelog::internal::LossId::Messages(orders.id().unwrap(), 1..2);
     corelog::repair::accept_loss(&engine.client(), &id).unwrap();
     assert_eq!(offsets(orders.read(..)), [0, 2]);
 }

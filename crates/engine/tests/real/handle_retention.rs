@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use corelog::{Ack, Engine, Topic, TopicConfig, TopicUpdate};
+use corelog::internal::TopicUpdate;
+use corelog::{Ack, Engine, Topic, TopicConfig};
 use corelog_testkit::wait::until;
 
 use crate::handles::{append_numbers, open_orders};

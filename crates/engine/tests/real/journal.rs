@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use corelog::error::{AppendError, OpenError, PollError, storage};
+use corelog::internal::rebuild_catalog;
 use corelog::machine::Runtime;
 use corelog::stats::OpenDamage;
-use corelog::streams::rebuild_catalog;
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::{BATCH_HEADER_LEN, JOURNAL_RING_AT, Manifest, SLOT_LEN, segment_file_name};
 use corelog_testkit::wait::until;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use corelog::stats::JournalStats;
+use corelog::internal::JournalStats;
 use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, TopicConfig};
 use redb::{ReadableDatabase, TableDefinition};
 

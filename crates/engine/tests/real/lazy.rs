@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use corelog::consumers::ConsumerKey;
-use corelog::error::{AppendError, OffsetError, PollError};
-use corelog::format::Identifier;
-use corelog::stats::Scope;
-use corelog::streams::rebuild_catalog;
+use corelog::error::{AppendError, PollError};
+use corelog::internal::format::Identifier;
+use corelog::internal::{OffsetError, Scope, rebuild_catalog};
 use corelog::{Ack, Client, Poll, TopicConfig};
 use corelog_testkit::wait::until;
 

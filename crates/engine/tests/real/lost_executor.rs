@@ -5,7 +5,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use corelog::error::{AppendError, CloseError, PollError, RunError};
+use corelog::error::{AppendError, PollError};
+use corelog::internal::{CloseError, RunError};
 use corelog::machine::Runtime;
 use corelog::{
     Ack, BatchBuilder, Client, EngineBuilder, Message, PartitionId, Poll, Records, TopicConfig,

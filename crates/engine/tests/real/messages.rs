@@ -4,8 +4,8 @@
 use std::fs;
 
 use corelog::error::AppendError;
-use corelog::format::checksum::xxh3;
-use corelog::format::{BatchHeader, UnverifiedBatch};
+use corelog::internal::format::checksum::xxh3;
+use corelog::internal::format::{BatchHeader, UnverifiedBatch};
 use corelog::{
     Ack, BatchBuilder, Client, HeaderValue, Message, PartitionId, Poll, Record, TopicConfig,
 };
@@ -172,5 +172,5 @@ fn re_encoding_a_corrupt_polled_batch_does_not_make_it_valid_for_appending() {
     };
     assert_eq!(appendable(&damaged), numbered_batch(0..2, 10));
     damaged[256 + 48] ^= 1;
-    assert_eq!(corelog::format::admit(&appendable(&damaged)).unwrap_err().at, 256);
+    assert_eq!(corelog::internal::format::admit(&appendable(&damaged)).unwrap_err().at, 256);
 }

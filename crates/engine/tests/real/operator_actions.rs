@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 
 use corelog::consumers::ConsumerKey;
 use corelog::error::ChangeError;
-use corelog::streams::rebuild_catalog;
-use corelog::{Ack, Client, Engine, PartitionId, TopicConfig, TopicUpdate};
+use corelog::internal::{TopicUpdate, rebuild_catalog};
+use corelog::{Ack, Client, Engine, PartitionId, TopicConfig};
 
 use crate::support::{
     PARTITION, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_to_end,
@@ -139,7 +139,7 @@ fn an_iggy_data_directory_is_refused_until_a_catalog_is_built_for_it() {
         fs::create_dir_all(path.join("offsets/groups")).unwrap();
         fs::write(path.join(log), bytes).unwrap();
     }
-    let offset = corelog::format::OffsetRecord { offset: 77 }.encode();
+    let offset = corelog::internal::format::OffsetRecord { offset: 77 }.encode();
     fs::write(partition_dir(&dir, id).join("offsets/groups/4"), offset).unwrap();
     let error = builder(&dir, 1).open().map(drop).unwrap_err().to_string();
     assert!(error.contains("streams/2/topics/5/partitions/0"), "{error}");

@@ -1,6 +1,6 @@
 //! User tasks that panic on a shard while they hold leases and have I/O in flight.
 
-use corelog::error::RunError;
+use corelog::internal::RunError;
 use corelog::{Ack, PartitionId, Poll, ShardContext};
 
 use crate::callers::block_on;

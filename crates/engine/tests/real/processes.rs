@@ -4,7 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use corelog::error::{LockError, OpenError};
+use corelog::error::OpenError;
+use corelog::internal::LockError;
 use corelog::{Ack, TopicConfig};
 
 use crate::support::{

@@ -1,7 +1,8 @@
 //! Invalid input is refused with typed errors that name the field and position, and the engine
 //! keeps working.
 
-use corelog::error::{AppendError, CatalogItem, ChangeError, FormatError, PollError};
+use corelog::error::{AppendError, ChangeError, PollError};
+use corelog::internal::{CatalogItem, FormatError};
 use corelog::{Ack, PartitionId, Poll, TopicConfig};
 use corelog_format::checksum::xxh3;
 

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use corelog::error::{AppendError, PollError, storage};
-use corelog::stats::Condition;
+use corelog::internal::Condition;
 use corelog::{Ack, Client, Limits, PartitionId, Poll, TopicConfig};
 use corelog_testkit::wait::until;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

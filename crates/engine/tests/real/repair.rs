@@ -8,7 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog::repair::{ScrubOptions, ScrubStatus, Scrubber, find_losses};
+use corelog::internal::ScrubStatus;
+use corelog::repair::{ScrubOptions, Scrubber, find_losses};
 use corelog::streams::Catalog;
 use corelog::{Ack, Client, Poll};
 use corelog_format::segment_file_name;

@@ -4,8 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use corelog::error::{ControlError, storage};
-use corelog::replication::stamp;
+use corelog::internal::{ControlError, stamp, storage};
 use corelog::{Ack, Client, Engine, Poll};
 
 use crate::support::*;

@@ -5,9 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use corelog::error::{
-    AppendError, ChangeError, CloseError, ControlError, LockError, OpenError, PollError, RunError,
-};
+use corelog::error::{AppendError, ChangeError, OpenError, PollError};
+use corelog::internal::{CloseError, ControlError, LockError, RunError};
 use corelog::{Ack, Engine, PartitionId, Poll, TopicConfig};
 use corelog_format::{ClockRecord, SLOT_LEN};
 use corelog_testkit::wait::{WAIT_TIMEOUT, poll_with_timeout};

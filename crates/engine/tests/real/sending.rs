@@ -3,7 +3,8 @@
 use std::rc::Rc;
 use std::thread;
 
-use corelog::error::{AppendError, RunError};
+use corelog::error::AppendError;
+use corelog::internal::RunError;
 use corelog::{Ack, Engine, Limits, PartitionId, TopicConfig};
 use futures_lite::future::{block_on, poll_once, zip};
 

@@ -5,9 +5,8 @@
 //! sixteenth request takes one. The I/O scheduler's lock depends on the device's speed, and is
 //! counted in virtual time by the tests of `corelog-storage`.
 
-use corelog::consumers::{ClientId, GroupId, Member};
-use corelog::format::{Identifier, Name, Partitioning};
-use corelog::streams::Router;
+use corelog::internal::format::{Identifier, Name, Partitioning};
+use corelog::internal::{ClientId, GroupId, Member, Router};
 use corelog::{Ack, Client, Engine, PartitionId, Poll, ShardContext, TopicConfig};
 use corelog_io::counted;
 use futures_lite::future::block_on;

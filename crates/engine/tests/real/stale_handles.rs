@@ -62,7 +62,7 @@ fn a_request_routed_before_a_deletion_fails_from_any_shard() {
 
 #[test]
 fn a_conditional_catalog_change_does_not_affect_a_topic_that_reuses_the_id() {
-    use corelog::format::Identifier::Numeric;
+    use corelog::internal::format::Identifier::Numeric;
     let (_engine, client) =
         crate::support::open_with_topic(&fresh_dir("only_if"), 1, TopicConfig::default());
     let (catalog, router) = (client.catalog(), client.catalog().router());
@@ -84,7 +84,8 @@ fn a_conditional_catalog_change_does_not_affect_a_topic_that_reuses_the_id() {
 
 #[test]
 fn a_router_sees_added_partitions_and_deleted_topics() {
-    use corelog::format::{Identifier::Numeric, Partitioning};
+    use corelog::internal::format::Identifier::Numeric;
+    use corelog::internal::format::Partitioning;
     let (_engine, client) =
         crate::support::open_with_topic(&fresh_dir("router"), 1, TopicConfig::default());
     let catalog = client.catalog();

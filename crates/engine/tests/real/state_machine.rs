@@ -4,7 +4,7 @@
 use std::sync::mpsc;
 
 use corelog::error::ChangeError;
-use corelog::replication::{Planned, stamp};
+use corelog::internal::{Planned, stamp};
 use corelog::streams::Catalog;
 use corelog::{Ack, Client, Engine, Poll, TopicConfig};
 

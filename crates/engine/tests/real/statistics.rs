@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use corelog::stats::{Counts, EngineStats, Timed};
+use corelog::internal::{Counts, Timed};
+use corelog::stats::EngineStats;
 use corelog::{Ack, Client, Limits, PartitionId, Poll, TopicConfig};
 
 use crate::support::{
@@ -76,7 +77,7 @@ fn at_a_low_request_rate_every_append_and_poll_is_counted_and_has_its_latency_re
     assert!(timed(Timed::DeviceSync) >= now.syncs && timed(Timed::DeviceWrite) >= now.writes);
     let slowest = after.latencies[0][Timed::AppendDurable].max();
     assert!(slowest > after.latencies[0][Timed::Crossing].quantile(0.0) && !slowest.is_zero());
-    assert_eq!(after.latencies_of_all()[Timed::AppendDurable].count(), 7);
+    assert_eq!(after.latencies.iter().map(|it| it[Timed::AppendDurable].count()).sum::<u64>(), 7);
     assert_eq!((after.io[0].hanging, after.io[0].errors), (0, 0));
     let memory = after.memory[0];
     assert_eq!((memory.write_bytes_max, memory.read_bytes_max), (16 << 20, 136 << 20));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog::consumers::ConsumerKey;
-use corelog::error::{ControlError, Unavailable};
+use corelog::internal::{ControlError, Unavailable};
 use corelog::stats::EngineStats;
 use corelog::{
     Ack, Appended, BatchBuilder, Client, Engine, EngineBuilder, Limits, Message, PartitionId, Poll,
@@ -98,7 +98,7 @@ pub(crate) fn open_with_topic(dir: &Path, shards: usize, config: TopicConfig) ->
 /// Opens an engine on a directory without a catalog, after rebuilding one that lists the segments
 /// in the directory of `PARTITION`.
 pub(crate) fn open_and_adopt_segments(dir: &Path) -> (Engine, Client) {
-    corelog::streams::rebuild_catalog(dir, TopicConfig::default())
+    corelog::internal::rebuild_catalog(dir, TopicConfig::default())
         .expect("the directory is closed");
     let engine = builder(dir, 1).open().expect("the rebuilt catalog opens");
     let client = engine.client();
@@ -271,7 +271,7 @@ pub(crate) fn wait_for_retention_pass(client: &Client) {
     let append =
         |len| client.append(last, tagged_batch(0, 1, len), Ack::Written).wait().expect("it fits");
     append(10);
-    let reader = ConsumerKey::consumer(corelog::format::Identifier::Numeric(1));
+    let reader = ConsumerKey::consumer(corelog::internal::format::Identifier::Numeric(1));
     client.store_offset(last, reader, 0, Ack::Appended).wait().expect("it is there");
     (0..3).for_each(|_| _ = append(1 << 20));
     let stats = || {

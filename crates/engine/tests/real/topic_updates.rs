@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use corelog::error::{ChangeError, OptionError};
-use corelog::streams::Compression;
-use corelog::{Client, TopicConfig, TopicUpdate};
+use corelog::error::ChangeError;
+use corelog::internal::{Compression, OptionError, TopicUpdate};
+use corelog::{Client, TopicConfig};
 
 use crate::support::{
     fresh_dir, open_with_topic, reopen_and_assert_clean_shutdown, small_segments_config,

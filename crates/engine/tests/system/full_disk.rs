@@ -3,8 +3,9 @@
 use std::fs;
 
 use corelog::consumers::ConsumerKey;
-use corelog::error::{AppendError, ControlError, ReopenError, storage};
-use corelog::{Ack, Client, TopicConfig, TopicUpdate};
+use corelog::error::{AppendError, storage};
+use corelog::internal::{ControlError, ReopenError, TopicUpdate};
+use corelog::{Ack, Client, TopicConfig};
 use corelog_testkit::small_disk::{self, fill_free_space};
 use corelog_testkit::wait::until;
 use rustix::fs::{FallocateFlags, fallocate};

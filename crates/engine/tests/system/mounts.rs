@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use corelog::consumers::ConsumerKey;
-use corelog::error::{ChangeError, OffsetError};
+use corelog::error::ChangeError;
+use corelog::internal::OffsetError;
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_testkit::small_disk::{self, set_immutable};
 

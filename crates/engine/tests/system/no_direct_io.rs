@@ -4,7 +4,8 @@
 use std::fs;
 use std::process::Command;
 
-use corelog::error::{DirectIoError, OpenError, StartError};
+use corelog::error::OpenError;
+use corelog::internal::{DirectIoError, StartError};
 use corelog::machine::DirectIo;
 use corelog::{Ack, TopicConfig};
 use corelog_testkit::fuse::{FaultResponse, FuseDisk, Op, Rule};

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use corelog::machine::SyncMethod;
+use corelog::internal::SyncMethod;
 use corelog::{Ack, Client, Engine, TopicConfig};
 use corelog_testkit::small_disk::{self, MountGuard};
 

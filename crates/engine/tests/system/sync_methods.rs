@@ -4,7 +4,8 @@ use std::ops::Range;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use corelog::machine::{Runtime, SyncMethod};
+use corelog::internal::SyncMethod;
+use corelog::machine::Runtime;
 use corelog::{Ack, TopicConfig};
 use corelog_testkit::small_disk::{self, MountGuard};
 use corelog_testkit::wait::until;

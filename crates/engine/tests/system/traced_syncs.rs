@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use corelog::consumers::ConsumerKey;
-use corelog::machine::{Runtime, SyncMethod};
+use corelog::internal::SyncMethod;
+use corelog::machine::Runtime;
 use corelog::{Ack, TopicConfig};
 use corelog_testkit::small_disk;
 

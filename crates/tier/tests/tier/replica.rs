@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use corelog::replication::stamp;
+use corelog::internal::stamp;
 use corelog::{Ack, BatchBuilder, Client, Message};
 
 use crate::support::{

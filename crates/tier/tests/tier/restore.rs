@@ -5,10 +5,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use corelog::consumers::ConsumerKey;
-use corelog::error::{OpenError, RestoreError, TierError};
-use corelog::format::Identifier;
-use corelog::format::tier::RemoteManifest;
-use corelog::tier::store::{Request, Upload, Version};
+use corelog::error::OpenError;
+use corelog::internal::format::Identifier;
+use corelog::internal::format::tier::RemoteManifest;
+use corelog::internal::store::{Request, Upload, Version};
+use corelog::internal::{RestoreError, TierError};
 use corelog::tier::{Tier, restore};
 use corelog::{Ack, Bytes, PartitionId};
 use corelog_testkit::wait::until;

@@ -4,8 +4,9 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use corelog::internal::{TierStats, TierStatus};
 use corelog::machine::Runtime;
-use corelog::tier::{Tier, TierStats, TierStatus};
+use corelog::tier::Tier;
 use corelog::{
     Ack, BatchBuilder, Client, Engine, EngineBuilder, Message, PartitionId, Poll, TopicConfig,
 };
@@ -104,7 +105,7 @@ impl Fixture {
     /// The incarnations in the bucket's catalog.
     pub(crate) fn incarnations_in_bucket(&self) -> Vec<u64> {
         let bytes = block_on(self.store.get("catalog")).unwrap().0;
-        let catalog = corelog::format::tier::RemoteCatalog::decode(&bytes).unwrap();
+        let catalog = corelog::internal::format::tier::RemoteCatalog::decode(&bytes).unwrap();
         catalog.partitions.iter().map(|partition| partition.incarnation).collect()
     }
 }

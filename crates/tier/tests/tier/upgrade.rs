@@ -5,9 +5,9 @@ use std::fs;
 use std::path::Path;
 
 use corelog::consumers::ConsumerKey;
-use corelog::format::Identifier;
-use corelog::format::tier::{Fork, Origin, parse_restore_key};
-use corelog::streams::rebuild_catalog;
+use corelog::internal::format::Identifier;
+use corelog::internal::format::tier::{Fork, Origin, parse_restore_key};
+use corelog::internal::rebuild_catalog;
 use corelog::tier::{Tier, restore};
 use corelog::{PartitionId, Poll, TopicConfig};
 use corelog_tier::Store;

@@ -1,7 +1,7 @@
 //! Commands about streams, topics, partitions and consumer groups.
 
 use super::{MalformedBody, Reader};
-use corelog::format::{Identifier, OptionsBlock};
+use corelog::internal::format::{Identifier, OptionsBlock};
 
 /// The request body of CREATE_STREAM.
 pub(crate) struct CreateStream<'a> {

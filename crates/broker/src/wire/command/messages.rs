@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{MalformedBody, Reader, TopicPath};
-use corelog::format::{Consumer, Partitioning, PollingStrategy};
+use corelog::internal::format::{Consumer, Partitioning, PollingStrategy};
 
 /// The metadata of SEND_MESSAGES, and the position of its batch.
 pub(crate) struct SendMessages<'a> {

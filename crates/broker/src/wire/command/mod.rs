@@ -4,7 +4,7 @@
 //! Every length is checked against the remaining bytes. Trailing bytes are ignored, except in
 //! commands whose options extend to the end of the body.
 
-use corelog::format::{Consumer, Identifier, Name, OptionalPartition, OptionsBlock};
+use corelog::internal::format::{Consumer, Identifier, Name, OptionalPartition, OptionsBlock};
 
 mod catalog;
 mod login;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use corelog::format::{Identifier, OptionsBlock};
+use corelog::internal::format::{Identifier, OptionsBlock};
 
 use super::{MalformedBody, Reader};
 use crate::users::{Grant, GrantsByResourceId, PermissionFlags, Permissions};

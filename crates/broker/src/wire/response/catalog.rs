@@ -2,9 +2,9 @@
 
 use super::{put_length_prefixed, put_name, put_u32, put_u64};
 use corelog::PartitionId;
-use corelog::consumers::{Assignment, MemberInfo};
-use corelog::stats::LogSize;
-use corelog::streams::{GroupInfo, OptionKeys, StreamInfo, TopicInfo};
+use corelog::internal::{
+    Assignment, GroupInfo, LogSize, MemberInfo, OptionKeys, StreamInfo, TopicInfo,
+};
 
 /// The total bytes and messages of a stream or topic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

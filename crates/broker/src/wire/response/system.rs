@@ -4,8 +4,7 @@ use std::net::SocketAddr;
 
 use super::{put_length_prefixed, put_name, put_u32, put_u64};
 use crate::wire::protocol::{EMULATED_IGGY_VERSION, EMULATED_IGGY_VERSION_NUMBER, VERSION};
-use corelog::consumers::GroupId;
-use corelog::streams::OptionDescription;
+use corelog::internal::{GroupId, OptionDescription};
 
 /// The protocol's code for the TCP transport.
 const TRANSPORT_TCP: u8 = 1;

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use corelog::backup::BackupOptions;
-use corelog::format::tier::RemoteManifest;
-use corelog::format::{BatchHeader, index_file_name, segment_file_name};
+use corelog::internal::format::tier::RemoteManifest;
+use corelog::internal::format::{BatchHeader, index_file_name, segment_file_name};
 use corelog_broker::{Config, back_up, back_up_with};
 use corelog_dump::Verdict;
 use corelog_testkit::wait::until;

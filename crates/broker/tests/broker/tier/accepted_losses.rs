@@ -3,7 +3,8 @@
 use std::fs;
 
 use corelog::consumers::OnGap;
-use corelog::repair::{LossState, find_losses, survey_losses};
+use corelog::internal::{LossState, survey_losses};
+use corelog::repair::find_losses;
 use corelog::{Engine, Poll};
 use tempfile::TempDir;
 

@@ -1,6 +1,6 @@
 //! Backups of a node whose log replication changes meanwhile.
 
-use corelog::format::{index_file_name, segment_file_name};
+use corelog::internal::format::{index_file_name, segment_file_name};
 use corelog_testkit::fifo::BlockingFile;
 use corelog_testkit::wait::until;
 

@@ -211,7 +211,7 @@ fn check_repair_from_a_peers_quarantine(is_checkpointed: bool) {
     flip_bit_in_message(&nodes.data_dir(1), 1);
     let mut bytes = fs::read(&entries).unwrap();
     let first_new = bytes.iter().zip(&earlier).take_while(|(now, then)| now == then).count();
-    bytes[first_new + corelog::format::BATCH_HEADER_LEN] ^= 1;
+    bytes[first_new + corelog::internal::format::BATCH_HEADER_LEN] ^= 1;
     fs::write(entries, bytes).unwrap();
 
     nodes.start_all([0, 2]);

@@ -3,7 +3,7 @@
 use std::fs;
 
 use corelog::Ack;
-use corelog::format::broker::{checkpoint_header, decode_checkpoint};
+use corelog::internal::format::broker::{checkpoint_header, decode_checkpoint};
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 

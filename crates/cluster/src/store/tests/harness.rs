@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fs, io, task};
 
 use bytes::Bytes;
-use corelog::format::admit;
+use corelog::internal::format::admit;
 use corelog::streams::Catalog;
 use corelog::{BatchBuilder, Engine, Limits, Message, PartitionId, Poll, TopicConfig};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use corelog::format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN};
+use corelog::internal::format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN};
 
 use super::harness::{DiskImage, LARGE_PAYLOAD_BYTES, SMALL_PAYLOAD_BYTES, TestNode};
 use crate::net::peers::QueryResponse;

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use corelog::Quarantine;
-use corelog::format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN};
+use corelog::internal::Quarantine;
+use corelog::internal::format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN};
 use openraft::RaftLogReader;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 

@@ -1,7 +1,7 @@
 //! Tests of the disk space that a leader's batches take on a follower.
 
 use bytes::Bytes;
-use corelog::format::BatchHeader;
+use corelog::internal::format::BatchHeader;
 
 use super::harness::{LARGE_PAYLOAD_BYTES, SMALL_PAYLOAD_BYTES, TestNode, log_id};
 use crate::entry::Batch;

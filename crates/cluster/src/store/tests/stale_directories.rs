@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use corelog::format::admit;
+use corelog::internal::format::admit;
 use corelog::{Ack, BatchBuilder, Message};
 use openraft::storage::RaftLogStorage;
 
@@ -102,7 +102,7 @@ async fn never_committed_batches_in_an_old_partition_copy_are_removed_even_below
     pair.follower.checkpoint_and_purge_log().await;
     let node = replace_partition_dir(pair.follower.disk_image(), &volume).open().await;
     let image = node.disk_image();
-    let segment = image.path(PARTITION_DIR).join(corelog::format::segment_file_name(0));
+    let segment = image.path(PARTITION_DIR).join(corelog::internal::format::segment_file_name(0));
     let abandoned =
         fs::read(segment).unwrap().into_iter().filter(|it| *it == ABANDONED_PAYLOAD_TAG).count();
     assert_eq!(abandoned / WAL_BYPASS_PAYLOAD_BYTES, 0);

@@ -1,6 +1,6 @@
 //! Tests of replicated start offsets.
 
-use corelog::replication::Deletion;
+use corelog::internal::Deletion;
 use corelog::{Engine, PartitionId, Poll};
 use openraft::storage::RaftLogStorage;
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use corelog::error::{AppendError, CloseError, storage};
+use corelog::error::{AppendError, storage};
+use corelog::internal::CloseError;
 use corelog::{Ack, Client, TopicConfig};
 use corelog_crash::hostile::{FaultResponse, FileRole, Op, Rule};
 use corelog_crash::ledger;

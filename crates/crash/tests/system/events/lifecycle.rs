@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use corelog::error::RunError;
+use corelog::internal::RunError;
 use corelog::{Ack, TopicConfig};
 use corelog_crash::runtime;
 use corelog_testkit::wait::until;

@@ -19,7 +19,7 @@ impl BackupOptions {
     }
 
     /// Leaves the evicted segments in the bucket. The backup loses them when retention or a deletion
-    /// removes them there, and accepts appends only after a [take-over](crate::tier::take_over).
+    /// removes them there, and accepts appends only after a [take-over](crate::internal::take_over).
     #[must_use]
     pub fn refer_to_bucket(self, refer_to_bucket: bool) -> Self {
         BackupOptions { refer_to_bucket, ..self }

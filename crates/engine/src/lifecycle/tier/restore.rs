@@ -117,7 +117,7 @@ pub(crate) fn reject_incomplete_restore_or_take_over(dir: &DataDir) -> Result<()
 
 /// Makes `path`, a new or empty directory, the owner of `tier`'s bucket, and fills it with the
 /// catalog, the embedder's files and a partition that continues each uploaded log. Open it with the
-/// same store. A directory that an engine [reports as new](crate::tier::TierStatus::is_new) is
+/// same store. A directory that an engine [reports as new](crate::internal::TierStatus::is_new) is
 /// accepted until it has a message.
 ///
 /// A former owner that still runs can no longer change the bucket. Messages that it had not
@@ -131,7 +131,7 @@ pub fn restore(path: impl AsRef<Path>, tier: &Tier) -> Result<Restored, RestoreE
 
 /// As [`restore`], but for a recovery drill. Neither this function nor an engine on `path` writes
 /// to the bucket, so its owner is not disturbed. The directory serves the messages that the bucket
-/// has now, until the owner's retention deletes them. [`take_over`](crate::tier::take_over) can
+/// has now, until the owner's retention deletes them. [`take_over`](crate::internal::take_over) can
 /// make it the owner later.
 ///
 /// # Errors

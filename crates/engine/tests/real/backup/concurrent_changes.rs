@@ -7,9 +7,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use corelog::backup::Backup;
-use corelog::error::BackupError;
-use corelog::repair::{LossId, RepairSource, SourceError, accept_loss};
+use corelog::internal::{Backup, BackupError, LossId, RepairSource, SourceError};
+use corelog::repair::accept_loss;
 use corelog::{Ack, Bytes, Client};
 use corelog_format::{index_file_name, segment_file_name};
 use corelog_testkit::fifo::BlockingFile;

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use corelog::error::BackupError;
+use corelog::internal::BackupError;
 use corelog::{Ack, Client, Engine, Poll};
 use corelog_format::segment_file_name;
 

@@ -5,7 +5,7 @@ use std::fs;
 
 use corelog::Bytes;
 use corelog::backup::BackupOptions;
-use corelog::format::tier::RemoteCatalog;
+use corelog::internal::format::tier::RemoteCatalog;
 use corelog::tier::restore;
 use corelog_testkit::wait::until;
 use corelog_tier::ObjectStore;
@@ -98,7 +98,9 @@ fn a_lost_damaged_or_outdated_bucket_ownership_file_is_restored() {
         fault.map_or_else(|| fs::remove_file(&path), |bytes| fs::write(&path, bytes)).unwrap();
         assert!(engine_can_upload_catalog(&fixture, "data"));
         assert!(
-            corelog::format::tier::Owner::decode(&fs::read(&path).unwrap()).unwrap().is_claimed
+            corelog::internal::format::tier::Owner::decode(&fs::read(&path).unwrap())
+                .unwrap()
+                .is_claimed
         );
     }
 }

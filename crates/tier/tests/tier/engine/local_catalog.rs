@@ -4,9 +4,9 @@
 use std::fs;
 use std::process::Command;
 
-use corelog::streams::rebuild_catalog;
-use corelog::tier::{CatalogConflict, restore};
-use corelog::{PartitionId, TopicConfig, TopicUpdate};
+use corelog::internal::{CatalogConflict, TopicUpdate, rebuild_catalog};
+use corelog::tier::restore;
+use corelog::{PartitionId, TopicConfig};
 use corelog_testkit::wait::until;
 
 use crate::support::{

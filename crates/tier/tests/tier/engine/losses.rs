@@ -9,13 +9,13 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use corelog::error::AcceptError;
-use corelog::repair::{
-    Decision, Loss, LossId, LossState, RepairSource, SourceError, accept_losses, find_losses,
+use corelog::internal::store::{ObjectStore, Request, Upload, Version};
+use corelog::internal::{
+    AcceptError, Decision, Loss, LossId, LossState, RepairSource, SourceError, accept_losses,
     survey_losses,
 };
+use corelog::repair::find_losses;
 use corelog::tier::Tier;
-use corelog::tier::store::{ObjectStore, Request, Upload, Version};
 use corelog::{Bytes, Client, Engine, PartitionId};
 use corelog_tier::Store;
 use futures_lite::future::block_on;

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use corelog::Bytes;
+use corelog::internal::store::{Request, Upload, Version};
 use corelog::tier::Tier;
-use corelog::tier::store::{Request, Upload, Version};
 use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, Store, StoreError, StoreErrorKind};
 

@@ -6,8 +6,9 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use corelog::consumers::OnGap;
-use corelog::format::{gap_file_name, segment_file_name};
-use corelog::tier::{hand_over, restore};
+use corelog::internal::format::{gap_file_name, segment_file_name};
+use corelog::internal::hand_over;
+use corelog::tier::restore;
 use corelog::{EngineBuilder, Poll};
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;

@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use corelog::consumers::OnGap;
-use corelog::format::{HeaderValue, OptionsBuilder};
-use corelog::tier::{OnDivergence, Tier, restore, take_over};
+use corelog::internal::format::{HeaderValue, OptionsBuilder};
+use corelog::internal::{OnDivergence, take_over};
+use corelog::tier::{Tier, restore};
 use corelog::{Ack, BatchBuilder, Client, Message, Poll};
 use corelog_testkit::wait::until;
 use corelog_tier::{StoreError, StoreErrorKind};

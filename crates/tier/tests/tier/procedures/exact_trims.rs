@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use corelog::tier::{restore, restore_read_only};
+use corelog::internal::restore_read_only;
+use corelog::tier::restore;
 use corelog::{Client, Poll};
 
 use super::{

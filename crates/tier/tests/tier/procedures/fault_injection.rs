@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use corelog::Bytes;
+use corelog::internal::store::{Request, Upload, Version};
 use corelog::tier::Tier;
-use corelog::tier::store::{Request, Upload, Version};
 use corelog_tier::{ObjectStore, Store, StoreError};
 
 use crate::support::Fixture;

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use corelog::error::HandOverError;
-use corelog::tier::{hand_over, hand_over_while, restore};
+use corelog::internal::{HandOverError, hand_over, hand_over_while};
+use corelog::tier::restore;
 use corelog::{Ack, BatchBuilder, Message, PartitionId, Poll};
 use corelog_tier::{ObjectStore, StoreError, StoreErrorKind};
 use futures_lite::future::block_on;

@@ -21,10 +21,10 @@ use std::time::Duration;
 
 use corelog::backup::BackupOptions;
 use corelog::consumers::ConsumerKey;
-use corelog::error::TakeOverError;
-use corelog::format::Identifier;
-use corelog::format::checksum::xxh3;
-use corelog::tier::{OnDivergence, TakenOver, Tier, restore_read_only};
+use corelog::internal::format::Identifier;
+use corelog::internal::format::checksum::xxh3;
+use corelog::internal::{OnDivergence, TakeOverError, TakenOver, restore_read_only};
+use corelog::tier::Tier;
 use corelog::{Client, Engine, PartitionId, TopicConfig};
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
@@ -73,7 +73,7 @@ fn run_with_bucket(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
 }
 
 fn upload_all(fixture: &Fixture, name: &str) {
-    corelog::tier::hand_over(
+    corelog::internal::hand_over(
         fixture.builder(name),
         &tier_with_users_file(fixture),
         PROCEDURE_TIMEOUT,
@@ -105,7 +105,7 @@ fn add_topic(client: &Client, name: &str) {
 }
 
 fn try_take_over(fixture: &Fixture, name: &str) -> Result<TakenOver, TakeOverError> {
-    corelog::tier::take_over(
+    corelog::internal::take_over(
         fixture.path(name),
         &tier_with_users_file(fixture),
         OnDivergence::Refuse,
@@ -113,7 +113,7 @@ fn try_take_over(fixture: &Fixture, name: &str) -> Result<TakenOver, TakeOverErr
 }
 
 fn take_over_keeping_local_logs(fixture: &Fixture, name: &str) -> TakenOver {
-    corelog::tier::take_over(
+    corelog::internal::take_over(
         fixture.path(name),
         &tier_with_users_file(fixture),
         OnDivergence::KeepLocal,

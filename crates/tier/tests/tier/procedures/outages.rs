@@ -6,8 +6,8 @@ use std::fs;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use corelog::error::BackupError;
-use corelog::tier::{CatalogConflict, OnDivergence, hand_over, restore, take_over};
+use corelog::internal::{BackupError, CatalogConflict, OnDivergence, hand_over, take_over};
+use corelog::tier::restore;
 use corelog_tier::{StoreError, StoreErrorKind};
 
 use super::fault_injection::{fault_injecting_tier, tier_sending_conditional_writes_twice};

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use corelog::error::HandOverError;
-use corelog::format::tier::Origin;
-use corelog::tier::{hand_over, restore, restore_read_only};
+use corelog::internal::format::tier::Origin;
+use corelog::internal::{HandOverError, hand_over, restore_read_only};
+use corelog::tier::restore;
 use corelog::{Ack, BatchBuilder, Client, Message};
 use corelog_testkit::wait::until;
 

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use corelog::consumers::OnGap;
-use corelog::error::RestoreError;
-use corelog::format::{gap_file_name, segment_file_name};
-use corelog::tier::{restore, restore_read_only};
+use corelog::internal::format::{gap_file_name, segment_file_name};
+use corelog::internal::{RestoreError, restore_read_only};
+use corelog::tier::restore;
 use corelog::{Ack, PartitionId, Poll};
 use corelog_testkit::wait::until;
 use corelog_tier::ObjectStore;

@@ -4,10 +4,9 @@
 use std::fs;
 use std::time::Duration;
 
-use corelog::error::{HandOverError, TakeOverError};
-use corelog::format::tier::{RemoteCatalog, RemoteManifest};
-use corelog::streams::rebuild_catalog;
-use corelog::tier::{Adjustment, hand_over, restore};
+use corelog::internal::format::tier::{RemoteCatalog, RemoteManifest};
+use corelog::internal::{Adjustment, HandOverError, TakeOverError, hand_over, rebuild_catalog};
+use corelog::tier::restore;
 use corelog::{Ack, Client, PartitionId, TopicConfig};
 use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, Store};

@@ -6,9 +6,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use corelog::error::{OpenError, TakeOverError};
-use corelog::format::tier::Fork;
-use corelog::tier::{Adjustment, Divergence, OnDivergence, restore, take_over};
+use corelog::error::OpenError;
+use corelog::internal::format::tier::Fork;
+use corelog::internal::{Adjustment, Divergence, OnDivergence, TakeOverError, take_over};
+use corelog::tier::restore;
 use corelog::{Ack, BatchBuilder, Client, Message, Poll};
 
 use super::fault_injection::fault_injecting_tier;

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use corelog::backup::BackupOptions;
-use corelog::stats::RetentionWait;
-use corelog::streams::rebuild_catalog;
-use corelog::tier::{CatalogConflict, OnDivergence, take_over};
-use corelog::{Ack, BatchBuilder, Client, EngineBuilder, Message, TopicConfig, TopicUpdate};
+use corelog::internal::{
+    CatalogConflict, OnDivergence, RetentionWait, TopicUpdate, rebuild_catalog, take_over,
+};
+use corelog::{Ack, BatchBuilder, Client, EngineBuilder, Message, TopicConfig};
 use corelog_testkit::wait::until;
 
 use super::{

@@ -4,7 +4,7 @@ use std::fs;
 
 use corelog::Poll;
 use corelog::backup::BackupOptions;
-use corelog::error::BackupError;
+use corelog::internal::BackupError;
 use corelog_testkit::wait::until;
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
@@ -84,10 +84,10 @@ fn a_backup_replaces_a_damaged_local_segment_with_the_buckets_copy() {
     create_orders_topic(&client, 1, 1 << 20);
     append(&client, PARTITION, 0..6, 1);
     let listed = || fs::read(fixture.path(PARTITION_DIR).join("tier-manifest")).unwrap_or_default();
-    let empty = corelog::format::tier::RemoteManifest::default().encode();
+    let empty = corelog::internal::format::tier::RemoteManifest::default().encode();
     until("published", listed, |now| now.len() > empty.len());
     engine.close_blocking().unwrap();
-    let path = fixture.path(PARTITION_DIR).join(corelog::format::segment_file_name(0));
+    let path = fixture.path(PARTITION_DIR).join(corelog::internal::format::segment_file_name(0));
     let mut bytes = fs::read(&path).unwrap();
     bytes[1000] ^= 1;
     fs::write(&path, bytes).unwrap();
@@ -136,14 +136,18 @@ fn a_backup_has_each_batch_once_if_local_segments_and_bucket_objects_partly_over
     let listed = || {
         let bytes = fs::read(fixture.path(PARTITION_DIR).join("tier-manifest")).ok()?;
         let incarnation = *fixture.incarnations_in_bucket().first()?;
-        Some(corelog::format::tier::RemoteManifest::decode(&bytes, incarnation).ok()?.end())
+        Some(
+            corelog::internal::format::tier::RemoteManifest::decode(&bytes, incarnation)
+                .ok()?
+                .end(),
+        )
     };
     until("two published segments", listed, |end| *end == Some(8));
     engine.close_blocking().unwrap();
     let file = |dir, base| {
         fixture
             .path(&PARTITION_DIR.replace("data", dir))
-            .join(corelog::format::segment_file_name(base))
+            .join(corelog::internal::format::segment_file_name(base))
     };
     let sealed = |dir| [0, 2, 4].map(|base| fs::read(file(dir, base)).unwrap_or_default()).concat();
     // Make one local file hold the second half of the first object and all of the second object.

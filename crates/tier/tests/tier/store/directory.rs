@@ -5,7 +5,8 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use corelog::tier::{OnDivergence, hand_over, restore, take_over};
+use corelog::internal::{OnDivergence, hand_over, take_over};
+use corelog::tier::restore;
 use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, Store, StoreErrorKind};
 use futures_lite::future::block_on;
