@@ -13,7 +13,7 @@ pub struct Blamed {
     pub owner: String,
     /// The file and line that allocated. If that is outside the engine, the engine's calling line
     /// is appended.
-    pub work_dir: String,
+    pub place: String,
 }
 
 impl Blamed {
@@ -36,15 +36,15 @@ fn allocation_site_from_backtrace(text: &str) -> Option<Blamed> {
     let mut owned = locations.filter_map(|location| {
         let (owner, path) = split_package_and_path(location)?;
         let (path, _column) = path.rsplit_once(':')?;
-        Some(Blamed { owner, work_dir: path.to_owned() })
+        Some(Blamed { owner, place: path.to_owned() })
     });
     // `boxed` allocates for its caller.
     let mut blamed =
-        owned.find(|it| it.owner != "corelog-io" || !it.work_dir.starts_with("task.rs:"))?;
+        owned.find(|it| it.owner != "corelog-io" || !it.place.starts_with("task.rs:"))?;
     if !blamed.is_ours()
         && let Some(below) = owned.find(Blamed::is_ours)
     {
-        blamed.work_dir += &format!(" for {} {}", below.owner, below.work_dir);
+        blamed.place += &format!(" for {} {}", below.owner, below.place);
     }
     Some(blamed)
 }
@@ -92,13 +92,13 @@ mod tests {
     fn an_allocation_is_attributed_to_the_innermost_frame_outside_std_and_the_benchmark() {
         let blamed = allocation_site_from_backtrace(SAMPLE_BACKTRACE).unwrap();
         assert_eq!(blamed.owner, "glommio");
-        assert_eq!(blamed.work_dir, "task/raw.rs:100 for corelog-engine runtime/spawn.rs:88");
+        assert_eq!(blamed.place, "task/raw.rs:100 for corelog-engine runtime/spawn.rs:88");
         assert!(!blamed.is_ours());
         let ours =
             allocation_site_from_backtrace(&SAMPLE_BACKTRACE.replace("glommio-0.9.0", "misc"))
                 .unwrap();
         assert_eq!((ours.owner.as_str(), ours.is_ours()), ("corelog-engine", true));
-        assert_eq!(ours.work_dir, "runtime/spawn.rs:88");
+        assert_eq!(ours.place, "runtime/spawn.rs:88");
         assert_eq!(allocation_site_from_backtrace("   0: malloc\n   1: main\n"), None);
     }
 

@@ -119,7 +119,7 @@ fn run_and_report_benchmark<O: HasOptions>(
     work_dir.earlier_run_notices().iter().for_each(|notice| eprintln!("{name}: {notice}"));
     let machine = Machine::detect(work_dir.path());
     let raw_io = RawIo::new(work_dir.raw_io_dir()?, interrupt.clone());
-    let run = Run { options, work_dir: work_dir, raw_io, interrupt, benchmark_name: name };
+    let run = Run { options, work_dir, raw_io, interrupt, benchmark_name: name };
     let tables = bench(&run, all_options)?;
     print_report(&mut io::stdout().lock(), &run, &machine, &tables)?;
     if let Some(path) = &options.json {

@@ -1,6 +1,6 @@
 //! What the command lines of `corelog-broker`, `corelog-dump` and `corelog-bench` share.
 //!
-//! This crate serves only those programs. The compatibility promise does not cover it.
+//! This crate is internal, and its API may change in any release.
 
 pub mod completions;
 pub mod ignored_options;

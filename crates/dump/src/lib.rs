@@ -1,6 +1,8 @@
 //! Inspects and repairs Corelog and Iggy segment files. This crate is the `corelog-dump` program;
 //! [`verdicts`] and [`repair`] expose its `verify` and `repair` commands as functions.
 //!
+//! This crate is internal, and its API may change in any release. Programs depend on `corelog`.
+//!
 //! | Module | Purpose |
 //! | --- | --- |
 //! | `commands` | Arguments and implementation of each command |

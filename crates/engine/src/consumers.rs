@@ -1,7 +1,4 @@
-//! Stored consumer offsets and consumer group membership.
+//! How the lower layer identifies a consumer, and what its polls do at a gap.
 
-pub use crate::api::groups::Groups;
-pub use crate::api::member_futures::{MemberPoll, MemberStore};
-pub use crate::groups::{Assignment, ClientId, GroupDetails, GroupId, Member, MemberInfo};
 pub use corelog_format::ConsumerKind;
-pub use corelog_storage::{ConsumerKey, HoldingConsumer, InitialHold, OnGap, ProvisionalCommit};
+pub use corelog_storage::{ConsumerKey, OnGap};

@@ -25,11 +25,15 @@
 //! | task | API |
 //! | --- | --- |
 //! | get or create a topic | [`Engine::topic`], [`Engine::topic_with`] |
+//! | only look up, only create, or list topics | [`Engine::get_topic`], [`Engine::create_topic`], [`Engine::topics`] |
 //! | append, durably by default | [`Topic::append`], [`Topic::append_all`], [`Topic::with_ack`] |
+//! | store each batch once | [`Topic::append_at`] |
+//! | read one message; read backwards | [`Topic::get`]; [`Reader::rev`] |
 //! | read by offset, by time or from the end | [`Topic::read`], [`Topic::read_since`], [`Topic::read_last`] |
 //! | wait for new messages; read in async code | [`Reader::follow`], [`Reader::follow_for`]; [`Reader::into_stream`] |
 //! | continue where a consumer stopped | [`Topic::consumer`], [`Consumer::read`], [`Consumer::commit`] |
 //! | use several partitions | [`Topic::partition`], [`Topic::partition_for`] |
+//! | back up; observe | [`Engine::backup`]; [`Engine::stats`] |
 //!
 //! # Retention
 //!
@@ -57,11 +61,9 @@
 //! | an operator's backup job | [`Client::backup`] |
 //! | a log that outgrows its disk | [`EngineBuilder::tier`] and [`tier::restore`] |
 //!
-//! The most common types are at the crate root. The others are grouped by subject: [`streams`] (the
-//! catalog and topic options), [`consumers`] (stored offsets and groups), [`calls`] (requests in
-//! flight), [`replication`], [`backup`], [`tier`], [`error`], [`stats`] and [`machine`]. `format` is the
-//! crate [`corelog_format`], which has the byte layouts. Every type in a public signature can be named
-//! through this crate.
+//! The most common types are at the crate root, and the manual's others are in modules by subject.
+//! [`internal`] has what only Corelog's own broker, cluster and benchmark need, and may change in any
+//! release. A program depends only on this crate, and on `corelog-tier` for a bucket.
 //!
 //! # Acknowledgement levels
 //!
@@ -104,7 +106,7 @@
 //! [`Poll::next`] resumes after the stored offset, and [`Poll::max_wait`] enables long polling.
 //! Iterating over [`Records`] yields each message as a [`Record`], without copying it.
 //!
-//! [`consumers::Groups`] assigns the partitions of a topic to the members of a consumer group, and
+//! [`internal::Groups`] assigns the partitions of a topic to the members of a consumer group, and
 //! fences their polls and stores ([`Client::poll_as`], [`Client::store_offset_as`]).
 //!
 //! # Cancellation
@@ -119,7 +121,7 @@
 //! | `flush` | the flush continues |
 //! | `poll` | the records are released; with [`Poll::auto_commit`] their offset may still be stored |
 //! | `poll_as` | as `poll`; the group treats the poll as finished immediately |
-//! | [`calls::Tail::next`] | none; the next call returns the message |
+//! | [`internal::Tail::next`] | none; the next call returns the message |
 //! | `store_offset`, `delete_offset`, `delete_segments`, `delete_before`, `trim_to` | may or may not take effect |
 //! | a change through [`replication::Log`] | may or may not take effect |
 //! | `backup` | the backup continues |
@@ -163,7 +165,9 @@ mod catalog;
 pub mod consumers;
 mod data_dir;
 pub mod error;
+pub mod format;
 mod groups;
+pub mod internal;
 mod jobs;
 mod lifecycle;
 mod limits;
@@ -184,21 +188,12 @@ pub use api::engine::Engine;
 pub use api::poll::Poll;
 pub use api::shard_context::ShardContext;
 pub use corelog_runtime::Pinning;
-#[doc(hidden)]
-pub use corelog_runtime::file_system_name;
-#[doc(hidden)]
-pub use corelog_shard::Watchdog;
-#[doc(hidden)]
-pub use data_dir::{durable, proven, quarantine::Quarantine, replace_file, volumes};
 pub use error::catch_all::{Error, Result};
 pub use handles::{Consumer, Pending, Reader, ReaderStream, Topic};
 pub use limits::Limits;
-pub use topic::{TopicConfig, TopicUpdate};
+pub use topic::TopicConfig;
 
 pub use bytes::Bytes;
 pub use corelog_format::{AsMessage, BatchBuilder, HeaderValue, Message};
 pub use corelog_shard::{PartitionId, Record, Records};
 pub use corelog_storage::{Ack, Appended, Position};
-
-#[doc(no_inline)]
-pub use corelog_format as format;

@@ -5,7 +5,7 @@
 //! poll that meets damage starts the repair, and is served from the other copy meanwhile. A
 //! [`Scrubber`] reads everything periodically, so that damage is repaired while the other copy is
 //! still sound. [`find_losses`] lists the data that no copy holds, and [`accept_loss`] accepts it
-//! as lost. [`survey_losses`] also lists the accepted losses, including the messages that
+//! as lost. [`survey_losses`](crate::internal::survey_losses) also lists the accepted losses, including the messages that
 //! `corelog-dump repair` has removed.
 //!
 //! ```
@@ -19,10 +19,5 @@
 //! # }
 //! ```
 
-pub use crate::api::losses::{
-    Decision, Effective, Loss, LossId, LossState, accept_loss, accept_losses, find_losses,
-    survey_losses,
-};
+pub use crate::api::losses::{accept_loss, find_losses};
 pub use crate::api::scrubber::{ScrubOptions, Scrubber};
-pub use crate::lifecycle::scrub_record::{ScrubReport, ScrubStatus};
-pub use corelog_storage::{AcceptedLoss, RepairSource, SourceError};

@@ -16,7 +16,7 @@
 //!
 //! | | ordinary engine | [`EngineBuilder::replica`](crate::EngineBuilder::replica) |
 //! | --- | --- | --- |
-//! | [`Client::append`](crate::Client::append) | accepted | refused; a leader uses [`stamp`] and [`Log::append_stamped`] |
+//! | [`Client::append`](crate::Client::append) | accepted | refused; a leader uses [`stamp`](crate::internal::stamp) and [`Log::append_stamped`] |
 //! | visible messages | all | those below [`Log::set_visible`]; none after opening |
 //! | [`Log::truncate_to`] | removes nothing, since visible messages are never replaced | down to the visible end |
 //! | [`Log::reset_to`] | to the end or beyond | to the visible end or beyond |
@@ -27,10 +27,7 @@
 //!
 //! To replicate the catalog, start every node from one [export](crate::streams::Catalog::export).
 //! On the leader, [`Catalog::proposing`](crate::streams::Catalog::proposing) turns each change into
-//! a [`Proposal`]. Plan one at a time, replicate its rows, and
+//! a [`Proposal`](crate::internal::Proposal). Plan one at a time, replicate its rows, and
 //! [apply](crate::streams::Catalog::apply) them on every node.
 
-pub use crate::api::catalog_replication::{Planned, Proposal};
-pub use crate::api::log::{Log, stamp};
-pub use crate::lifecycle::replica::OfflineReplica;
-pub use corelog_storage::{Coordinator, Deletion, LogBounds, PlannedStart};
+pub use crate::api::log::Log;

@@ -1,6 +1,8 @@
 //! Corelog's byte formats: Iggy's wire encodings and batches, metadata records and the segment
 //! scan.
 //!
+//! This crate is internal, and its API may change in any release. Programs depend on `corelog`.
+//!
 //! This crate does no I/O: its functions take bytes and return values or a [`FormatError`].
 //! Decoding borrows, and every length is checked against the input. `FORMAT.md` has the field
 //! tables, and a test checks them against [`layout`].

@@ -1,5 +1,7 @@
 //! The I/O abstraction between Corelog's logic and the operating system.
 //!
+//! This crate is internal, and its API may change in any release. Programs depend on `corelog`.
+//!
 //! Storage and shard code is written once, against four small traits, and runs unchanged on a real
 //! disk (`corelog-runtime`) and on the simulated one ([`sim`]):
 //!

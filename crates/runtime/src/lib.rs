@@ -1,5 +1,6 @@
 //! Runs Corelog's shards on real threads and disks, by implementing the traits of `corelog-io`.
-//! Programs use it through the `corelog` crate, which re-exports the types that they need.
+//!
+//! This crate is internal, and its API may change in any release. Programs depend on `corelog`.
 //!
 //! There are three runtimes: glommio; *ring*, Corelog's own io_uring executor; and *epoll*, which
 //! is the ring executor without io_uring. No other part of the library uses glommio or io_uring

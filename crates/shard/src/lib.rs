@@ -1,5 +1,7 @@
 //! Runs many partitions on one core and routes requests between cores.
 //!
+//! This crate is internal, and its API may change in any release. Programs depend on `corelog`.
+//!
 //! Each layer imports only those below it:
 //!
 //! | layer | responsibility |

@@ -1,5 +1,7 @@
 //! One partition's log on one core.
 //!
+//! This crate is internal, and its API may change in any release. Programs depend on `corelog`.
+//!
 //! Each folder imports only from the folders listed below it:
 //!
 //! | folder | responsibility |

@@ -89,7 +89,7 @@ const PATHS_ALLOWED_TO_CHANGE_UNPROVEN_DIRS: &[&str] = &[
     "crates/broker/src/health/append_failures.rs", // opens files as a probe, and writes nothing
 ];
 
-/// Checks that the data directory is changed only through `corelog::proven`, which refuses a
+/// Checks that the data directory is changed only through `corelog::internal::proven`, which refuses a
 /// directory that is not the one that was opened.
 pub(crate) fn changes_without_proof(source: &Source) -> Vec<Finding> {
     let is_below = |paths: &[&str]| paths.iter().any(|path| source.path.starts_with(path));
@@ -114,7 +114,7 @@ pub(crate) fn changes_without_proof(source: &Source) -> Vec<Finding> {
     let tokens = non_test_code.tokens();
     let changes = (0..tokens.len())
         .filter(|i| calls.iter().any(|call| starts_with_pattern(&tokens[*i..], call)));
-    let what = "change files through corelog::proven or corelog::durable";
+    let what = "change files through corelog::internal::proven or durable";
     changes
         .map(|i| Finding::new(&source.path, source.line_number_at(tokens[i].byte_position), what))
         .collect()

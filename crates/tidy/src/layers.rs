@@ -40,10 +40,12 @@ pub(crate) const LAYERED_CRATES: &[(&str, &[&str])] = &[
             "lifecycle",
             "api",
             // The public modules, on top of everything that they expose.
+            "internal",
             "backup",
             "calls",
             "consumers",
             "error",
+            "format",
             "handles",
             "repair",
             "replication",

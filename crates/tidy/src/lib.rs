@@ -13,6 +13,7 @@ mod io_isolation;
 mod known_failures;
 mod layers;
 mod markdown;
+mod public_items;
 mod repository;
 mod shared_locks;
 mod source;
@@ -73,6 +74,11 @@ fn modules_import_only_from_lower_layers() {
             .iter()
             .flat_map(|(src, order)| layers::layering_violations(src, order, &REPOSITORY.sources)),
     );
+}
+
+#[test]
+fn the_engine_exports_few_items() {
+    assert_no_findings(public_items::too_many_items(&REPOSITORY.sources));
 }
 
 #[test]

@@ -89,7 +89,7 @@ fn address_arg() -> Arg {
     Arg::new("address").value_name("HOST:PORT").required(true).help("The new node's peer address")
 }
 
-pub(super) const DURABILITIES: [&str; 2] = ["persisted", "replicated"];
+const DURABILITIES: [&str; 2] = ["persisted", "replicated"];
 
 #[rustfmt::skip]
 pub(super) const SUBCOMMANDS: &[Subcommand] = &[

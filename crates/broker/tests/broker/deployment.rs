@@ -13,13 +13,18 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tempfile::TempDir;
 
 use crate::client::{Client, PASSWORD, join};
-use crate::launch::{PASSWORD_VARIABLE, broker_launcher, log_in, temp_dir};
+use crate::launch::{PASSWORD_VARIABLE, broker_launcher, launcher_without_args, log_in, temp_dir};
 use crate::messages::create_test_topic;
 
 /// Returns a launcher for a broker in `dir`. Each word of `args_and_env` is an argument, or an
 /// environment variable if it contains `=`.
 fn launcher(dir: &TempDir, args_and_env: &str) -> Launcher {
-    let launcher = broker_launcher("data").working_dir(dir).env_remove(PASSWORD_VARIABLE);
+    let is_offline = args_and_env.split(' ').any(|word| matches!(word, "backup" | "tier"));
+    let launcher = match is_offline {
+        true => launcher_without_args().flags("--data data").env("CORELOG_SHARDS", "1"),
+        false => broker_launcher("data").env_remove(PASSWORD_VARIABLE),
+    };
+    let launcher = launcher.working_dir(dir);
     args_and_env.split_whitespace().fold(launcher, |launcher, word| match word.split_once('=') {
         Some((name, value)) => launcher.env(name, value),
         None => launcher.arg(word),

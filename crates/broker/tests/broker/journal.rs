@@ -297,7 +297,7 @@ fn backups_hold_journaled_messages_and_unused_partitions() {
     run_broker_command(&data, &["backup", "online"]);
     running.send_through_journal(3..6);
     drop(running);
-    let output = run_broker_command(&data, &["backup", "offline", "--journal"]);
+    let output = run_broker_command(&data, &["backup", "offline"]);
     assert!(!output.contains("journal_started"), "{output}");
     for (name, rounds) in [("online", 3), ("offline", 6), ("data", 6)] {
         let copy = dir.path().join(name);

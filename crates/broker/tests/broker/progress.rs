@@ -1,11 +1,8 @@
 //! Tests that long commands show their progress on a terminal, and nowhere else.
 
-use std::io::{Read, Write};
-use std::os::unix::net::UnixListener;
 use std::path::Path;
 
 use corelog_format::index_file_name;
-use corelog_format::names::CONTROL_SOCKET;
 use corelog_testkit::broker::{Launcher, Process};
 use corelog_testkit::fifo::BlockingFile;
 use corelog_testkit::terminal::{ERASE_LINE, Terminal};
@@ -69,31 +66,6 @@ fn a_scrub_shows_its_progress_within_a_segment_and_advice_that_lifts_its_limit()
 
     let _broker = launcher.flags(advised_flags).start();
     command("scrub", dir.path()).run_to_exit().assert_code_and_output(0, "scrub complete");
-}
-
-#[test]
-fn a_scrub_on_an_earlier_release_shows_the_elapsed_time_and_requests_progress_once() {
-    let dir = temp_dir();
-    let listener = UnixListener::bind(dir.path().join(CONTROL_SOCKET)).unwrap();
-    let accept = |expected: &str| {
-        let (mut peer, mut request) = (listener.accept().unwrap().0, String::new());
-        peer.read_to_string(&mut request).unwrap();
-        assert!(request.starts_with(expected), "{request:?}");
-        peer
-    };
-    let terminal = Terminal::open();
-    let scrub = spawn_on(&terminal, command("scrub", dir.path()));
-    let mut waiting = accept("scrub\0");
-    accept("progress\0").write_all(b"error the broker refused the request: unknown\n").unwrap();
-    terminal.await_text(|text| {
-        text.contains("scrub: 00:00:") && text.matches("no progress").count() > 2
-    });
-    waiting.write_all(b"ok 7 0 0 0\n").unwrap();
-    drop(waiting);
-    scrub.wait().assert_success();
-    assert!(lasting_text(terminal).starts_with("scrub complete: bytes verified: 7,"));
-    listener.set_nonblocking(true).unwrap();
-    assert!(listener.accept().is_err());
 }
 
 #[test]

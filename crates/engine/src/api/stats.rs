@@ -34,12 +34,3 @@ pub struct EngineStats {
     /// The state of the scrubber, if one was started.
     pub scrub: Option<ScrubStatus>,
 }
-
-impl EngineStats {
-    /// Returns the merged latencies of all shards.
-    pub fn latencies_of_all(&self) -> Latencies {
-        let mut all = Latencies::new();
-        self.latencies.iter().for_each(|shard| all.merge(shard));
-        all
-    }
-}

@@ -54,7 +54,7 @@ pub(crate) fn check_dir(dir: &Path) -> io::Result<()> {
 }
 
 /// Opens an existing file for reading and writing.
-pub fn open_for_writing(path: &Path) -> io::Result<File> {
+pub(crate) fn open_for_writing(path: &Path) -> io::Result<File> {
     open(path, OFlags::RDWR, 0)
 }
 
@@ -102,7 +102,7 @@ pub fn create_dir_all(dir: &Path) -> io::Result<()> {
 }
 
 /// See [`std::os::unix::fs::symlink`].
-pub fn create_symlink(target: &Path, link: &Path) -> io::Result<()> {
+pub(crate) fn create_symlink(target: &Path, link: &Path) -> io::Result<()> {
     entry(link)?.create_symlink(target)
 }
 

@@ -1,13 +1,9 @@
-//! Machine resources and platform options: runtimes, direct I/O, huge pages and io_uring requirements.
+//! Machine resources and platform options: runtimes, direct I/O and huge pages.
 
-pub use corelog_runtime::{
-    DirectIo, HugePageAlloc, Runtime, SyncMethod, URING_OPERATIONS, UnknownRuntime, trim_heap,
-    usable_cpus,
-};
+pub use corelog_runtime::{DirectIo, HugePageAlloc, Runtime};
 
-mod cgroup;
-mod resources;
+pub(crate) mod cgroup;
+pub(crate) mod resources;
 mod threads;
 
-pub use cgroup::{Cgroup, Quota};
-pub use resources::{Resources, raise_soft_limits};
+pub use resources::Resources;

@@ -2,8 +2,8 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use super::cgroup::{Cgroup, Quota};
 use super::threads::spare_threads_of_user;
-use super::{Cgroup, Quota};
 use crate::limits::{Limits, largest_read_buffer_bytes};
 
 const MIB: usize = 1 << 20;

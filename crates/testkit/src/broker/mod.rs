@@ -63,6 +63,16 @@ impl Launcher {
         self.args(flags.split_whitespace())
     }
 
+    /// Sets the variables that correspond to the options in `flags`. A command takes those that it
+    /// needs, whereas it refuses a flag that it would not use.
+    pub fn flags_as_variables(self, flags: &str) -> Launcher {
+        flags.split("--").skip(1).fold(self, |launcher, option| {
+            let mut words = option.split_whitespace();
+            let name = words.next().expect("a flag has a name").replace('-', "_").to_uppercase();
+            launcher.env(&format!("CORELOG_{name}"), words.next().unwrap_or("true"))
+        })
+    }
+
     /// Sets an environment variable.
     pub fn env(mut self, name: &str, value: impl AsRef<OsStr>) -> Launcher {
         self.env.push((name.into(), Some(value.as_ref().into())));

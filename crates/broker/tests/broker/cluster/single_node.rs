@@ -56,7 +56,7 @@ fn the_old_variable_does_not_restore_a_root_password_that_a_cluster_has_changed(
 
         // A node's backup starts as a single broker, which does apply the variable.
         let copy = nodes.path("copy");
-        broker_launcher(nodes.data_dir(0)).arg("backup").arg(&copy).run_to_exit().assert_success();
+        nodes.run_broker_cli(&["--data", "0", "backup", "copy"]).unwrap();
         let single = broker_launcher(&copy).start();
         Client::connect(single.listen_address()).log_in("new").expect_ok();
     }

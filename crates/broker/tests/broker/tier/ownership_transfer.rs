@@ -18,14 +18,10 @@ pub(super) fn assert_command_result(
     status: i32,
     expected: &str,
 ) {
-    let launcher = launcher_without_args().working_dir(&fixture.dir).args([
-        "--data",
-        data,
-        "--tier",
-        &fixture.bucket_url,
-    ]);
-    let exit = launcher
-        .flags("--shards 1")
+    let exit = launcher_without_args()
+        .working_dir(&fixture.dir)
+        .args(["--data", data])
+        .envs(&[("CORELOG_TIER", &fixture.bucket_url), ("CORELOG_SHARDS", "1")])
         .flags(flags)
         .envs(&AWS_KEYS)
         .run_to_exit()

@@ -140,8 +140,8 @@ fn run_commands_and_collect_unexpected_results(
     let cli = |flags: &str| {
         let launcher = launcher_without_args()
             .working_dir(&fixture.dir)
-            .args(["--data", "data", "--tier", tier]);
-        let exit = launcher.flags("--shards 1").flags(flags).envs(&AWS_KEYS).run_to_exit();
+            .envs(&[("CORELOG_TIER", tier), ("CORELOG_SHARDS", "1")]);
+        let exit = launcher.flags("--data data").flags(flags).envs(&AWS_KEYS).run_to_exit();
         (exit.status.success(), Some(exit.combined_output()))
     };
     for command in COMMANDS {

@@ -96,11 +96,10 @@ impl NodeUnderTest {
             )
             .arg("--data")
             .arg(&self.data_dir)
-            .arg("--tier")
-            .arg(self.bucket_dir());
-        self.with_transcript(
-            launcher.flags(&[&[COMMON_FLAGS], &self.broker_flags[..], flags].concat().join(" ")),
-        )
+            .env("CORELOG_TIER", self.bucket_dir())
+            .flags_as_variables(COMMON_FLAGS)
+            .flags_as_variables(&self.broker_flags.join(" "));
+        self.with_transcript(launcher.flags(&flags.join(" ")))
     }
 
     fn with_transcript(&self, launcher: Launcher) -> Launcher {

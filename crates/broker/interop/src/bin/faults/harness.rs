@@ -162,7 +162,7 @@ impl Harness {
         let mut command = Command::new(&self.broker_executable);
         command.arg("--data").arg(&self.cluster.nodes[node].data_dir);
         if let Some(bucket) = &self.buckets[node] {
-            command.arg("--tier").arg(bucket);
+            command.env("CORELOG_TIER", bucket);
         }
         command
     }
