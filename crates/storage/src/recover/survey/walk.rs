@@ -127,8 +127,13 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
             );
         }
     }
+    // A replica's cluster knows where the log ends, and so does a journal with later batches.
+    let is_end_known_elsewhere =
+        is_replica || journaled.iter().any(|it| it.end_offset() > walked.intact_end.next_offset);
     if let Some(file) = &file {
-        boxed(walked.search_rest_of_file(dir.location.partition_id, survey, file)).await?;
+        let partition_id = dir.location.partition_id;
+        boxed(walked.search_rest_of_file(partition_id, survey, file, is_end_known_elsewhere))
+            .await?;
     }
     walked.lowest_possible_end =
         walked.lowest_possible_end.max_with(LogEndBound::from_mark(walked.intact_end));
@@ -147,11 +152,6 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
     } else if journal_bypass::is_rest_of_tail_in_journal(journaled, &walked) {
         walked.proof = DurabilityProof::Journaled;
     }
-    // A replica's cluster knows where the log ends, and so does a journal with later batches.
-    let is_journaled = journaled.iter().any(|it| it.end_offset() > walked.intact_end.next_offset);
-    if survey.is_manifest_damaged && !is_replica && !is_journaled {
-        walked.reserve_offsets_of_damaged_last_batch();
-    }
     if walked.rule().action != RecoveryAction::ContinueInNewSegment {
         let alteration = boxed(non_crash_damage::find_non_crash_damage(
             dir.location,
@@ -163,7 +163,7 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
         .await?;
         // Truncation is acceptable if the cluster or the journal will refill the log, or if an
         // interrupted truncation must be completed.
-        let may_truncate = is_replica || is_journaled || survey.has_truncate_or_copy_intent_file;
+        let may_truncate = is_end_known_elsewhere || survey.has_truncate_or_copy_intent_file;
         if alteration == Some(NonCrashDamage::CorruptBatch)
             && !may_truncate
             && walked.has_batches_after_stop()
@@ -297,26 +297,6 @@ impl TailWalkResult {
                     && offset > stop.next_offset
             })
         })
-    }
-
-    /// Assumes that a damaged last batch holds as many messages as fit, because without a mark nothing
-    /// else bounds its offsets. Its header is trusted only if the damage is in a message.
-    fn reserve_offsets_of_damaged_last_batch(&mut self) {
-        let mut rest = self.rest_of_file;
-        let is_in_message = |why: FormatError| {
-            why.at >= self.intact_end.position + BATCH_HEADER_LEN as u64
-                && matches!(
-                    why.kind,
-                    FormatErrorKind::Checksum { .. } | FormatErrorKind::NotZero { .. }
-                )
-        };
-        let is_header_intact = self.format_error.is_some_and(is_in_message)
-            && self.highest_possible_end.next_offset > self.intact_end.next_offset;
-        let is_last = self.later_files.is_empty() && rest.end_bound.is_none();
-        if self.stop_reason == WalkStopReason::Damage && is_last && !is_header_intact {
-            rest.assume_range_is_full_of_messages(self.intact_end, rest.nonzero_data_end);
-            self.highest_possible_end = rest.end_bound.unwrap_or_default();
-        }
     }
 
     /// Returns the rule of the recovery table that applies.
@@ -500,8 +480,9 @@ impl TailWalkResult {
         partition_id: u32,
         survey: &DirSurvey,
         file: &Rc<F>,
+        is_end_known_elsewhere: bool,
     ) -> Result<(), IoError> {
-        let Mark { segment, position, next_offset, .. } = self.intact_end;
+        let Mark { segment, position, .. } = self.intact_end;
         // With a usable manifest or a later file, the mark or that file's name shows which offsets
         // are missing.
         let is_end_lost = survey.is_manifest_damaged && self.later_files.is_empty();
@@ -526,31 +507,59 @@ impl TailWalkResult {
         let search =
             BatchSearch::new(Rc::clone(file), partition_id, self.intact_end, self.file_len);
         self.rest_of_file = boxed(search.run(mark.unwrap_or(self.intact_end))).await?;
-        if is_end_lost
-            && self.stop_reason == WalkStopReason::Damage
-            && self.rest_of_file.end_bound.is_none()
-        {
-            // The damaged batch may have been acknowledged, so the offsets in its header must not
-            // be reused.
-            let bytes = match boxed(read_range_double_checked(
-                &**file,
-                position..position + BATCH_HEADER_LEN as u64,
-            ))
-            .await
-            {
-                Err(error) if error.is_unreadable() => return Ok(()),
-                read => read?,
-            };
-            let fits = |it: &BatchHeader| {
-                it.base_offset == next_offset && it.batch_length <= self.file_len - position
-            };
-            let end = BatchHeader::parse_any(&bytes)
-                .ok()
-                .filter(fits)
-                .and_then(|header| header.end_offset());
-            self.highest_possible_end = LogEndBound::from_offset(end.unwrap_or(0));
+        if is_end_lost && self.stop_reason == WalkStopReason::Damage {
+            self.highest_possible_end =
+                boxed(self.end_of_damaged_last_batch(&**file, is_end_known_elsewhere)).await?;
         }
         Ok(())
+    }
+
+    /// Bounds the offsets of the bytes after the last valid batch, which may have been acknowledged.
+    /// A header counts only if the damage is in a message. Otherwise they hold as many messages as fit.
+    async fn end_of_damaged_last_batch(
+        &self,
+        file: &impl File,
+        is_end_known_elsewhere: bool,
+    ) -> Result<LogEndBound, IoError> {
+        let mut rest = self.rest_of_file;
+        let mut from = self.intact_end;
+        let mut stated_end = None;
+        match rest.end_bound {
+            // Bytes that could not be searched count as full of messages already.
+            Some(bound) if rest.last_valid_run_start_position_and_offset.is_none() => {
+                return Ok(bound);
+            }
+            Some(LogEndBound { next_offset, .. }) => {
+                from = Mark { position: rest.valid_batches_end, next_offset, ..from };
+            }
+            None => stated_end = self.end_offset_in_header_at_stop(file).await?,
+        }
+        let is_in_message = |why: FormatError| {
+            why.at >= from.position + BATCH_HEADER_LEN as u64
+                && matches!(
+                    why.kind,
+                    FormatErrorKind::Checksum { .. } | FormatErrorKind::NotZero { .. }
+                )
+        };
+        let is_header_intact = stated_end.is_some() && self.format_error.is_some_and(is_in_message);
+        if is_header_intact || is_end_known_elsewhere {
+            return Ok(LogEndBound::from_offset(stated_end.unwrap_or(0)));
+        }
+        rest.assume_range_is_full_of_messages(from, rest.nonzero_data_end);
+        Ok(rest.end_bound.unwrap_or_default())
+    }
+
+    async fn end_offset_in_header_at_stop(&self, file: &impl File) -> Result<Option<u64>, IoError> {
+        let Mark { position, next_offset, .. } = self.intact_end;
+        let range = position..position + BATCH_HEADER_LEN as u64;
+        let bytes = match boxed(read_range_double_checked(file, range)).await {
+            Err(error) if error.is_unreadable() => return Ok(None),
+            read => read?,
+        };
+        let fits = |it: &BatchHeader| {
+            it.base_offset == next_offset && it.batch_length <= self.file_len - position
+        };
+        Ok(BatchHeader::parse_any(&bytes).ok().filter(fits).and_then(|it| it.end_offset()))
     }
 }
 

@@ -94,6 +94,8 @@ fn repeated_torn_tails_leave_no_bytes_after_new_appends() {
         // bytes may survive.
         let (len, left) = [(500, 300), (9_000, 8_000), (90_000, 5_000)][round as usize];
         let torn = batch(77 + round, &[len]);
+        // The append had reserved its space.
+        sim.disk().truncate(log_file(0), 128 << 10).unwrap();
         sim.disk().overwrite(log_file(0), end, &torn[..left]).unwrap();
         sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
@@ -368,6 +370,25 @@ fn a_last_batch_with_a_damaged_header_keeps_its_offsets_even_without_a_manifest(
         let is_torn = (32..40).contains(&at) && report.row == "incomplete batch";
         assert!(end >= 4 || is_torn, "byte {at}: the log ends at {end}: {report:?}");
     }
+}
+
+#[test]
+fn a_damaged_last_batch_after_other_damage_keeps_its_offsets_even_without_a_manifest() {
+    let sim = Sim::new(15);
+    sim.run(async {
+        let log = open(sim.platform(), LogConfig::default()).await;
+        for number in 0..4 {
+            append_and_flush(&log, &batch(number, &[10]), Ack::Durable).await;
+        }
+        log.close().await.unwrap();
+    });
+    let len = batch(0, &[10]).len() as u64;
+    for batches in [2, 4] {
+        sim.disk().flip_bit(log_file(0), batches * len - 1, 0).unwrap();
+    }
+    corrupt_both_manifest_slots(&sim);
+    let (log, report) = sim.run(try_open(sim.platform(), LogConfig::default())).unwrap();
+    assert!(log.watermarks().appended() >= 4, "{:?}: {report:?}", log.watermarks());
 }
 
 #[test]

@@ -141,7 +141,7 @@ fn a_newer_manifest_version_is_refused_and_no_file_is_changed() {
         let sim = Sim::new(5);
         sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10, 20]));
         let mut bytes = sim.disk().contents(manifest_path()).unwrap();
-        bytes[slot + 16] = 4;
+        bytes[slot + 16] = 5;
         let sum = checksum::xxh3(&bytes[slot + 16..slot + SLOT_LEN]);
         bytes[slot + 8..slot + 16].copy_from_slice(&sum.to_le_bytes());
         sim.disk().put(manifest_path(), &bytes).unwrap();
@@ -150,7 +150,7 @@ fn a_newer_manifest_version_is_refused_and_no_file_is_changed() {
             let opened = try_open(sim.platform(), LogConfig::default()).await.map(|_| ());
             let Err(OpenError::Manifest { path, why }) = opened else { panic!("{opened:?}") };
             assert_eq!(file_name(&path), MANIFEST_FILE);
-            assert!(matches!(why, ManifestError::UnknownVersion { found: 4, .. }), "{why}");
+            assert!(matches!(why, ManifestError::UnknownVersion { found: 5, .. }), "{why}");
         });
         assert_eq!(sim.disk().files(), before);
         assert_eq!(sim.disk().contents(manifest_path()).unwrap(), bytes);
