@@ -36,7 +36,7 @@ pub struct LogConfig {
     /// device has reached its IOPS limit. Default 5 ms.
     pub flush_after: Duration,
     /// The spacing of index entries, in bytes of the log. The first batch that starts at or after
-    /// each step gets an entry. 4 KiB..=1 GiB. Default 64 KiB.
+    /// each step gets an entry. 4 KiB..=1 GiB. Default 16 KiB.
     pub index_step: u64,
     /// Check both checksums of every batch that is read from the disk. Default true; false checks
     /// only the layout.
@@ -52,7 +52,7 @@ impl Default for LogConfig {
             size_of_messages_required_to_save: 1 << 20,
             preallocate_segments: false,
             flush_after: Duration::from_millis(5),
-            index_step: 64 << 10,
+            index_step: 16 << 10,
             verify_reads: true,
         }
     }
@@ -128,7 +128,8 @@ pub struct SharedLimits {
     /// read or read ahead from files. Each of the two kinds is guaranteed half of it. Default 32
     /// MiB.
     pub cache_bytes: usize,
-    /// The maximum number of files that are kept open for reading segments. Default 256.
+    /// The maximum number of files that are kept open for reading segments. A sixteenth as many
+    /// are kept open for commits. Default 256.
     pub open_files: usize,
     /// The maximum number of open files of active segments. If more partitions are being appended
     /// to, a partition without I/O in flight closes its file, and reopens it for its next append.

@@ -35,8 +35,11 @@ pub struct Policy {
     /// What a poll does at offsets that cannot be served.
     pub on_gap: OnGap,
     /// Replaces [`LogConfig::segment_bytes`](crate::LogConfig::segment_bytes), also for the active
-    /// segment. A value that is not valid there is ignored.
+    /// segment. It may be below the minimum there, and is limited to the maximum.
     pub segment_bytes: Option<u64>,
+    /// Segments begin at this size, and grow with the data that the log retains, up to the segment
+    /// size. With `None`, all have the segment size.
+    pub first_segment_bytes: Option<u64>,
     /// A newer catalog lists the partition's topic, so its retention waits after
     /// [`Restrictions::set_catalog_outdated`](crate::Restrictions::set_catalog_outdated).
     pub is_listed_in_newer_catalog: bool,

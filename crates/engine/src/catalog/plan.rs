@@ -184,6 +184,9 @@ impl CatalogModel {
         now_us: u64,
     ) -> PlanResult<(u32, u32)> {
         let options = options.with_segments_within(options.config().max_topic_size);
+        if options.has_selected_segment_size() {
+            options.check_share_of_limit(options.config().max_topic_size)?;
+        }
         options.config().validate()?;
         let count = options.config().partitions;
         // A topic may be created with no partitions.
@@ -257,7 +260,7 @@ impl CatalogModel {
     ) -> PlanResult<(u32, u32)> {
         let (_, found) = require_topic(self.require_stream(stream)?.1, topic)?;
         let name = update.name.as_deref().unwrap_or(&found.record.name);
-        let options = update.resize_segments(&found.record.options);
+        let options = update.resize_segments(&found.record.options)?;
         let patch = update.to_options_block(options.config())?;
         self.plan_new_name_and_options(stream, topic, name, |_| options.patched(&patch.block()))
     }

@@ -50,6 +50,19 @@ pub enum OptionError {
         /// The segment size in bytes.
         segment_size: u64,
     },
+    /// The topic could not stay near its size limit, because each partition needs a segment.
+    #[error(
+        "a size limit of {limit} bytes is too low for {partitions} partitions, each of which needs \
+         a segment: choose at least {least} bytes"
+    )]
+    LimitTooLow {
+        /// The requested limit in bytes.
+        limit: u64,
+        /// The number of partitions that share it.
+        partitions: u32,
+        /// The lowest possible limit in bytes.
+        least: u64,
+    },
     /// The topic would preallocate more space than allowed.
     #[error(
         "preallocate_segments with {partitions} partitions of {segment_size} bytes would \

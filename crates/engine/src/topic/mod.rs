@@ -47,11 +47,12 @@ pub struct TopicConfig {
     pub message_expiry: Option<Duration>,
     /// The size limit in bytes, divided equally among the partitions. While a partition's sealed
     /// segments exceed its share, the oldest is deleted; the newest sealed segment is kept. At
-    /// least `segment_bytes`; if that is at its default, a lower limit selects smaller segments, down to
-    /// 1 MiB. Default `None`: no limit.
+    /// least `segment_bytes`; if that is at its default, a lower limit selects smaller segments, and
+    /// must be at least 1 MiB per partition. Default `None`: no limit.
     pub max_topic_size: Option<u64>,
     /// A segment that has reached this many bytes is sealed before the next batch. A multiple of
-    /// 512 in 1 MiB..=1 GiB. Default 1 GiB.
+    /// 512 in 1 MiB..=1 GiB. Default 1 GiB, with which segments begin at 16 MiB and grow up to that
+    /// size with the data that the log retains, unless `preallocate_segments` is set.
     pub segment_bytes: u64,
     /// Raises every append to `Ack::Durable`, whichever level it requests. Default false.
     pub enforce_fsync: bool,
@@ -68,7 +69,8 @@ pub struct TopicConfig {
     /// beyond 300 ms.
     pub flush_after: Duration,
     /// The bytes of log per index entry: the first batch at or after each multiple is indexed. 4
-    /// KiB..=1 GiB. Default 64 KiB.
+    /// KiB..=1 GiB. Reading one message reads about this much, and each entry takes 24 bytes of
+    /// memory. Default 16 KiB.
     pub index_step: u64,
     /// Check both checksums of every batch that is read from the disk. Default true; false checks
     /// only the layout.

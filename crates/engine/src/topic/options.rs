@@ -18,6 +18,10 @@ use super::{PREALLOCATED_BYTES_PER_TOPIC_MAX, TopicConfig};
 /// A size limit selects segments of this fraction of a partition's share. The partition then exceeds its
 /// share by at most that fraction, because the limit does not count the active segment.
 const SEGMENTS_PER_SIZE_LIMIT: u64 = 8;
+/// The smallest segments that a size limit selects. Smaller ones would delay appends too often.
+const SEGMENT_BYTES_FOR_LIMIT_MIN: u64 = 256 << 10;
+/// The size of a small log's segments, unless the segment size is set.
+const FIRST_SEGMENT_BYTES: u64 = 16 << 20;
 
 /// The options of a topic, with defaults filled in for those that were not set.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,6 +143,22 @@ impl TopicOptions {
         selected == self.config.segment_bytes && selected < TopicConfig::default().segment_bytes
     }
 
+    /// Fails if a partition's share of `limit` is below the segment size, because the topic could not
+    /// stay near that limit. For a single partition, [`OptionError::TopicSize`] reports that.
+    pub(crate) fn check_share_of_limit(&self, limit: Option<u64>) -> Result<(), OptionError> {
+        let partitions = self.config.partitions;
+        let least = self.config.segment_bytes * u64::from(partitions);
+        match limit.filter(|limit| partitions > 1 && *limit < least) {
+            Some(limit) => Err(OptionError::LimitTooLow { limit, partitions, least }),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether some size limit has selected the segment size.
+    pub(crate) fn has_selected_segment_size(&self) -> bool {
+        !self.has_explicit_segment_size() && self.config.segment_bytes < SEGMENT_BYTES_MAX
+    }
+
     fn has_explicit_segment_size(&self) -> bool {
         self.explicitly_set_values.contains_key(TopicOption::SegmentSize.key())
     }
@@ -250,7 +270,7 @@ impl TopicOptions {
     }
 
     /// Whether `consumer_offset_durability` is `persisted`; `None` if it was not given.
-    pub fn persisted_offsets(&self) -> Option<bool> {
+    pub(crate) fn persisted_offsets(&self) -> Option<bool> {
         let (_, value) =
             self.explicitly_set_values.get(TopicOption::ConsumerOffsetDurability.key())?;
         Some(**value == *DURABILITY_PERSISTED.as_bytes())
@@ -272,7 +292,20 @@ impl TopicOptions {
         let size =
             self.config.max_topic_size.filter(|_| !self.legacy_retention.has_legacy_minimum_size);
         policy.sealed_bytes = size.map(|bytes| bytes / u64::from(self.config.partitions.max(1)));
-        policy.segment_bytes = Some(self.config.segment_bytes);
+        let is_fixed = self.has_explicit_segment_size()
+            || self.config.preallocate_segments
+            || self.legacy_retention != LegacyRetention::default();
+        let mut segment_bytes = self.config.segment_bytes;
+        if let Some(share) = policy.sealed_bytes
+            && !is_fixed
+            && self.has_selected_segment_size()
+        {
+            // The stored size has a higher minimum, and does not follow the number of partitions.
+            let bytes = (share / SEGMENTS_PER_SIZE_LIMIT).max(SEGMENT_BYTES_FOR_LIMIT_MIN);
+            segment_bytes = segment_bytes.min(bytes);
+        }
+        policy.segment_bytes = Some(segment_bytes);
+        policy.first_segment_bytes = (!is_fixed).then_some(FIRST_SEGMENT_BYTES);
         policy.roll_by_age = !self.legacy_retention.active_segment_never_expires;
         policy.durable_offsets = self.persisted_offsets() == Some(true);
         policy

@@ -54,13 +54,20 @@ impl TopicUpdate {
     }
 
     /// Returns `current` with the segment size that it has after this update.
-    pub(crate) fn resize_segments(&self, current: &TopicOptions) -> TopicOptions {
-        match self.max_topic_size {
+    pub(crate) fn resize_segments(
+        &self,
+        current: &TopicOptions,
+    ) -> Result<TopicOptions, OptionError> {
+        let options = match self.max_topic_size {
             Some(limit) if self.selects_segment_size || current.has_segments_for_limit() => {
                 current.with_segments_for_limit(limit)
             }
             limit => current.with_segments_within(limit.flatten()),
+        };
+        if self.selects_segment_size || options.has_selected_segment_size() {
+            options.check_share_of_limit(self.max_topic_size.flatten())?;
         }
+        Ok(options)
     }
 
     /// Returns the equivalent options block for a topic with `current` settings. Values are

@@ -1,6 +1,8 @@
 //! Buffer pools start small, and their resident memory grows with the load. This does not apply to
 //! the glommio runtime. Each test runs in its own process.
 
+mod disk_space;
+
 use std::fs;
 use std::path::Path;
 

@@ -152,16 +152,22 @@ impl<D: Disk, A> Appender<D, A> {
             "a seal waits for all writes"
         );
         assert_eq!(mark.next_offset, self.appended_end.next_offset);
+        let sealed_bytes = self.appended_end.position;
         (self.appended_end, self.written_end) = (mark, mark);
         self.advance_durable_end(mark);
         self.tail = BufferedSegmentTail::new(0, &[]);
         self.preallocation = Preallocation::new(allocated_bytes, &self.config);
+        if sealed_bytes >= self.segment_bytes {
+            self.preallocation.continue_after_full_segment(sealed_bytes);
+        }
+        self.set_segment_bytes(self.segment_sizes.first);
         self.complete_waiters();
     }
 
     /// Records that the log now begins at `start`, because the earlier segments were deleted.
     pub(crate) fn on_trimmed(&mut self, start: u64) {
         self.watermarks.set_start(start);
+        self.set_segment_bytes(self.segment_sizes.first);
     }
 
     /// Records that the seal task has ended, either after storing the sealed segment's index and

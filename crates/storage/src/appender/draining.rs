@@ -93,7 +93,7 @@ impl<D: Disk, A> Appender<D, A> {
         for entry in entries {
             let location = self.planned_segment_location(entry);
             let fits = entry.bytes.len() <= self.tail.free_bytes()
-                && location.position < self.config.segment_bytes
+                && location.position < self.segment_bytes
                 && location.end_position() <= self.preallocation.allocated_bytes();
             if !fits || !self.is_draining() {
                 break;

@@ -32,6 +32,7 @@ mod prealloc;
 pub(crate) mod requests;
 mod routing;
 mod scheduling;
+mod segment_size;
 mod stamping;
 mod states;
 mod syncing;
@@ -56,6 +57,7 @@ use self::prealloc::Preallocation;
 use self::requests::{PendingRequest, ReadyResponse, WaitQueues, Waiter};
 use self::routing::Route;
 pub(crate) use self::scheduling::WriteScheduling;
+pub(crate) use self::segment_size::SegmentSizes;
 use self::states::{Lifecycle, RollEvent, RollState};
 use self::tail::BufferedSegmentTail;
 use self::visibility::HiddenBatches;
@@ -157,8 +159,8 @@ pub(crate) struct Appender<D: Disk, A> {
     /// A lower bound for new timestamps. It keeps timestamps increasing even if the batches with
     /// the latest timestamps were lost or truncated.
     timestamp_floor_us: u64,
-    /// The latest timestamp of any batch that a repair has restored.
-    max_repaired_batch_timestamp_us: u64,
+    /// The latest timestamp of any batch that a repair has restored or a truncation has deleted.
+    last_timestamp_min_us: u64,
     counters: PartitionCounters,
     fault: Option<Arc<Fault>>,
     pub(crate) ready_responses: VecDeque<ReadyResponse<A>>,
@@ -178,6 +180,10 @@ pub(crate) struct Appender<D: Disk, A> {
     unwritten_batch_ends: VecDeque<Mark>,
     written_end: Mark,
     durable_end: Mark,
+    segment_sizes: SegmentSizes,
+    /// The active segment takes batches up to this size. It is then sealed, unless the log has grown
+    /// enough for a larger one.
+    segment_bytes: u64,
     preallocation: Preallocation,
     in_flight: InFlightOperations,
     /// The number of messages in the tail buffer that are not part of a write yet.
@@ -220,7 +226,9 @@ impl<D: Disk, A> Appender<D, A> {
             durable_end: end,
             watermarks: Watermarks::new(start, end.next_offset),
             timestamp_floor_us: 0,
-            max_repaired_batch_timestamp_us: 0,
+            last_timestamp_min_us: 0,
+            segment_sizes: SegmentSizes::fixed(config.segment_bytes),
+            segment_bytes: config.segment_bytes,
             preallocation: Preallocation::new(end.position, &config),
             config,
             in_flight: InFlightOperations::default(),
@@ -322,10 +330,15 @@ impl<D: Disk, A> Appender<D, A> {
         (self.roll.blocks_appends() || self.roll.is_in_flight()) && self.refusal_error().is_none()
     }
 
-    /// Replaces the configuration with one that differs only in the size of a segment.
-    pub(crate) fn set_segment_size_from(&mut self, config: Rc<LogConfig>) {
-        self.preallocation.set_segment_bytes(config.segment_bytes);
-        self.config = config;
+    /// Applies `sizes` from now on, also to the active segment.
+    pub(crate) fn set_segment_sizes(&mut self, sizes: SegmentSizes) {
+        self.segment_sizes = sizes;
+        self.set_segment_bytes(sizes.first);
+    }
+
+    fn set_segment_bytes(&mut self, bytes: u64) {
+        self.segment_bytes = bytes;
+        self.preallocation.set_segment_bytes(bytes);
     }
 
     /// Seals the active segment before it is full, unless it is empty.

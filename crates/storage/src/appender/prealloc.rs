@@ -5,11 +5,17 @@
 //! therefore reserves little, and a fast partition allocates rarely and in advance, without
 //! delaying appends.
 
-use corelog_io::align_up;
+use corelog_io::{BLOCK, align_up};
 
 use crate::config::LogConfig;
 
+/// The lengths of a file before its first step, as long as each is enough for the next batch. Many
+/// partitions never hold more.
+const SMALL_FILE_LENS: [u64; 2] = [BLOCK as u64, 16 << 10];
 const STEP_BYTES_MIN: u64 = 64 << 10;
+/// The first step after a full segment of at least four times this size. Appends would have to wait
+/// for each of the smaller ones.
+const STEP_BYTES_AFTER_FULL_SEGMENT: u64 = 4 << 20;
 /// The largest allocation step. It is the largest extent that ext4 takes from its buddy allocator,
 /// which aligns extents. A longer extent is placed wherever it fits, usually right after a block
 /// group's bitmaps.
@@ -48,6 +54,12 @@ impl Preallocation {
         self.segment_bytes = segment_bytes;
     }
 
+    pub(crate) fn continue_after_full_segment(&mut self, sealed_bytes: u64) {
+        if sealed_bytes >= 4 * STEP_BYTES_AFTER_FULL_SEGMENT {
+            self.step_bytes = STEP_BYTES_AFTER_FULL_SEGMENT;
+        }
+    }
+
     /// Enlarges the step so that it lasts for several drains of `len` bytes. Returns the number of
     /// bytes to reserve after `end` before the drain starts, which is 0 if disk space is scarce.
     pub(crate) fn plan_allocation_for_drain(&mut self, end: u64, len: u64) -> u64 {
@@ -80,7 +92,10 @@ impl Preallocation {
 
     fn target_file_len(&self, end: u64) -> u64 {
         let step = if self.allocates_whole_segment { self.segment_bytes } else { self.step_bytes };
-        let to = if step < STEP_ALIGNMENT {
+        let to = if step == STEP_BYTES_MIN {
+            let next_len = SMALL_FILE_LENS.into_iter().find(|len| *len > self.allocated_bytes);
+            next_len.filter(|len| end <= *len).unwrap_or(end + step)
+        } else if step < STEP_ALIGNMENT {
             end + step
         } else {
             let from = if end < self.allocated_bytes + step { self.allocated_bytes } else { end };
@@ -92,7 +107,9 @@ impl Preallocation {
 
     pub(crate) fn on_allocated(&mut self, to: u64) {
         self.allocated_bytes = self.allocated_bytes.max(to);
-        self.step_bytes = (self.step_bytes * 4).min(STEP_BYTES_MAX);
+        if to >= STEP_BYTES_MIN {
+            self.step_bytes = (self.step_bytes * 4).min(STEP_BYTES_MAX);
+        }
         self.is_disk_full = false;
     }
 
@@ -115,8 +132,13 @@ mod tests {
             None,
             "an idle partition reserves nothing"
         );
-        let to = preallocation.required_file_len(1000).unwrap();
-        assert_eq!(to, align_up(1000 + STEP_BYTES_MIN));
+        for (end, to) in [(1000, 4096), (5000, 16_384)] {
+            assert_eq!(preallocation.required_file_len(end), Some(to));
+            preallocation.on_allocated(to);
+            assert_eq!(preallocation.file_len_to_allocate_ahead(end), None);
+        }
+        let to = preallocation.required_file_len(17_000).unwrap();
+        assert_eq!(to, align_up(17_000 + STEP_BYTES_MIN));
         preallocation.on_allocated(to);
         assert_eq!(preallocation.required_file_len(to), None);
         assert_eq!(preallocation.file_len_to_allocate_ahead(1000), None);

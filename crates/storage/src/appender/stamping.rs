@@ -59,14 +59,18 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// The lowest timestamp that the next batch may get.
     pub(super) fn min_next_timestamp(&self) -> u64 {
-        self.last_timestamp().max(self.timestamp_floor_us).saturating_add(1)
+        self.highest_used_timestamp().saturating_add(1)
     }
 
     /// Starts the roll or the allocation that the segment needs for `len` more bytes. Returns
     /// `None` if they already fit.
     pub(super) fn ensure_segment_space(&mut self, len: u64) -> Option<StepResult<D::Bytes>> {
         let end = self.tail.end_position();
-        if end >= self.config.segment_bytes || self.roll == RollState::Failed {
+        if end >= self.segment_bytes {
+            let bytes = self.segment_sizes.for_log(self.start_offset(), self.appended_end);
+            self.set_segment_bytes(bytes);
+        }
+        if end >= self.segment_bytes || self.roll == RollState::Failed {
             self.roll.apply(RollEvent::Requested);
             return Some(StepResult::Progressed);
         }

@@ -26,6 +26,8 @@ const CHECKPOINT_LAG_BYTES_MAX: u64 = 64 << 20;
 /// are not worth the I/O: besides the write itself, truncating the index file to its exact length
 /// costs a read and a second write. Recovery scans the part of the segment that is not indexed.
 const MIN_NEW_ENTRIES_TO_SAVE_INDEX: usize = 12;
+/// With a denser index than one entry per this many bytes, proportionally more entries are needed.
+const INDEX_SAVE_STEP_BYTES: u64 = 64 << 10;
 const CHECKPOINT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// An async lock for the manifest state, and the state of scheduled checkpoints. Only the holder of
@@ -211,7 +213,8 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
     }
 
     fn is_index_save_due(&self) -> bool {
-        self.view.active_index.borrow().unsaved_entries() >= MIN_NEW_ENTRIES_TO_SAVE_INDEX
+        let density = (INDEX_SAVE_STEP_BYTES / self.view.config.index_step).max(1) as usize;
+        self.view.active_index.borrow().unsaved_entries() >= MIN_NEW_ENTRIES_TO_SAVE_INDEX * density
     }
 
     /// Stores the index and the mark for the last time, at `end`. After a fault, `end` is `None`.

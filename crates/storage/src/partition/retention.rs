@@ -11,8 +11,9 @@ use corelog_io::{Clock, Platform, sort};
 
 use super::append_refusal::AppendRefusal;
 use super::{Partition, SealedSegment, Trimmed, trim};
+use crate::appender::SegmentSizes;
 use crate::batch::AppendResponder;
-use crate::config::LogConfig;
+use crate::config::SEGMENT_BYTES_MAX;
 use crate::consumer_key::ConsumerKey;
 use crate::consumers::offset_after;
 use crate::coordinator::{Deletion, PlannedStart};
@@ -124,12 +125,11 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
     pub fn set_policy(&self, policy: Policy) {
         self.inner.policy.set(policy);
         self.inner.retention_blocker.blocking_consumer.set(None);
-        let Some(segment_bytes) = policy.segment_bytes else { return };
-        let config = LogConfig { segment_bytes, ..LogConfig::clone(&self.inner.config) };
-        if config.validate().is_ok() {
-            let config = self.inner.shared.intern_config(config);
-            self.inner.update_appender(|appender| appender.set_segment_size_from(config));
-        }
+        let max = policy.segment_bytes.unwrap_or(self.inner.config.segment_bytes);
+        let max = max.clamp(1, SEGMENT_BYTES_MAX);
+        let first = policy.first_segment_bytes.unwrap_or(max).clamp(1, max);
+        let sizes = SegmentSizes { first, max };
+        self.inner.update_appender(|appender| appender.set_segment_sizes(sizes));
     }
 
     /// Deletes the oldest segments that exceed the limits of `rule`, in the same way as

@@ -113,3 +113,29 @@ fn a_clock_jump_affects_only_the_partition_written_during_it() {
         assert!(stamp(default_location()).await > ahead);
     });
 }
+
+#[test]
+fn segments_grow_with_the_log_also_after_a_restart_and_shrink_after_a_trim() {
+    let sim = Sim::new(3);
+    // The lengths in KiB of the segments that are sealed while `batches` of 4 KiB are appended.
+    let sealed_kib = async |log: &Log, batches| {
+        set_policy_with(log, |policy| policy.first_segment_bytes = Some(16 << 10));
+        let known = log.sealed_segments().await.len();
+        let payload = 4096 - batch(0, &[1]).len() + 1;
+        for tag in 0..batches {
+            append_and_flush(log, &batch(tag, &[payload]), Ack::Appended).await;
+        }
+        Vec::from_iter(
+            log.sealed_segments().await[known..].iter().map(|it| it.bytes.unwrap() >> 10),
+        )
+    };
+    sim.run(async {
+        let log = open(sim.platform(), small_segment_config()).await;
+        assert_eq!(sealed_kib(&log, 125).await, [&[16; 23][..], &[32; 4]].concat());
+        log.close().await.unwrap();
+        let log = open(sim.platform(), small_segment_config()).await;
+        assert_eq!(sealed_kib(&log, 32).await, [64, 64]);
+        log.delete_before(156).await.unwrap();
+        assert_eq!(sealed_kib(&log, 8).await, [16, 16]);
+    });
+}
