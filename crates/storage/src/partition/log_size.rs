@@ -6,6 +6,7 @@ use corelog_io::task::boxed;
 
 use super::{Inner, Partition};
 use crate::batch::AppendResponder;
+use crate::segment::scanner::position_of_batch;
 
 /// The current size of a log, excluding data deleted by retention, trimming or a purge.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -40,10 +41,11 @@ pub(super) struct HiddenPrefix {
 }
 
 impl<P: Platform, A: AppendResponder> Partition<P, A> {
-    /// Returns the size of the log. Like [`Partition::sealed_segments`], the first call reads the
-    /// end of each segment that was sealed before the partition was opened. Cancel-safe.
+    /// Returns the size of the log. The first call looks up the length of each segment that was
+    /// sealed before the partition was opened. If the log starts inside a segment, it also reads the
+    /// batch headers after the nearest index entry. Cancel-safe.
     pub async fn figures(&self) -> LogSize {
-        boxed(self.inner.files.local_sealed_segments()).await;
+        boxed(self.inner.files.measure_sealed_file_lens()).await;
         self.inner.files.verify_suspected_segments();
         self.inner.measure_hidden_prefix().await;
         self.known_figures()
@@ -122,9 +124,17 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
         let locate = async {
             let hint = log.index_entry_at_or_below(segment, visible_start).await;
             let file = boxed(log.open_segment_file(segment)).await.ok()??;
-            log.find_last_batch_in_file(&file, segment..visible_start + 1, hint).await.ok()?
+            let find = |from| position_of_batch(&*file.file, from, visible_start);
+            let hinted = match hint {
+                Some(entry) => find((entry.base_offset, entry.position)).await,
+                None => None,
+            };
+            match hinted {
+                None => find((segment, 0)).await,
+                found => found,
+            }
         };
-        let bytes = boxed(locate).await.map_or(0, |it| it.end_position - it.batch.batch_length);
+        let bytes = boxed(locate).await.unwrap_or(0);
         self.hidden_prefix.set(HiddenPrefix { visible_start, segment, bytes });
     }
 }

@@ -124,6 +124,23 @@ impl<P: Platform> LogFiles<P> {
         sealed
     }
 
+    /// Records the length of each sealed file whose length is not known yet, without reading it.
+    pub(super) async fn measure_sealed_file_lens(&self) {
+        let unmeasured: Vec<u64> = {
+            let segments = self.segments.borrow();
+            let lens = segments.first_offsets().zip(segments.sealed_file_sizes());
+            lens.filter(|(_, len)| len.is_none()).map(|(segment, _)| segment).collect()
+        };
+        for segment in unmeasured {
+            let Ok(file) = boxed(self.open_segment_file(segment)).await else { continue };
+            // A replica expects holes, and looks for them once it has peers.
+            if file.is_none() && !self.shared.has_replicas() {
+                self.suspect_segment(segment);
+            }
+            self.segments.borrow_mut().set_file_bytes(segment, file.map_or(0, |file| file.len));
+        }
+    }
+
     /// Lowers the timestamp of each local segment whose end cannot be read to a bound that appends
     /// do not move. Returns the first offset of the oldest segment that has no such bound.
     pub(super) async fn bound_unknown_timestamps(

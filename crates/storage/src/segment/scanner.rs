@@ -5,9 +5,10 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_format::{
-    BatchHeader, Expect, Findings, FormatError, FormatErrorKind, IndexEntry, Scan, Step,
+    BATCH_HEADER_LEN, BatchHeader, Expect, Findings, FormatError, FormatErrorKind, IndexEntry,
+    Scan, Step,
 };
-use corelog_io::{File, IoError, align_down, align_up};
+use corelog_io::{BLOCK, File, IoError, align_down, align_up};
 
 /// The number of bytes read at once while walking from an index entry to a batch.
 const READ_CHUNK_BYTES: usize = 64 << 10;
@@ -187,6 +188,37 @@ pub(crate) struct LocatedBatch {
     /// The highest timestamp among the walked batches. It can exceed the last one, because another
     /// server's timestamps may go back.
     pub(crate) max_timestamp_us: u64,
+}
+
+/// Returns the position of the batch that contains `offset`, by following the headers from the batch
+/// with the given offset and position. No checksum is verified, so the result is only for statistics.
+pub(crate) async fn position_of_batch<F: File>(
+    file: &F,
+    (mut base_offset, mut position): (u64, u64),
+    offset: u64,
+) -> Option<u64> {
+    let mut has_small_batches = false;
+    loop {
+        let start = align_down(position);
+        // With batches below a block, every block holds a header.
+        let len = match has_small_batches {
+            true => READ_CHUNK_BYTES,
+            false => (align_up(position + BATCH_HEADER_LEN as u64) - start) as usize,
+        };
+        let read = file.read_at(start, len).await.ok()?;
+        let header_at =
+            |at: u64| read.as_ref().get((at - start) as usize..)?.first_chunk::<BATCH_HEADER_LEN>();
+        header_at(position)?;
+        while let Some(header) = header_at(position) {
+            let header = BatchHeader::parse(header).ok()?;
+            base_offset = header.end_offset().filter(|_| header.base_offset == base_offset)?;
+            if base_offset > offset {
+                return Some(position);
+            }
+            position += header.batch_length;
+            has_small_batches = header.batch_length < BLOCK as u64;
+        }
+    }
 }
 
 /// Walks valid batches up to the one that contains the last of `offsets`, in the segment that

@@ -75,15 +75,17 @@ fn a_lookup_by_time_records_a_segment_that_it_passes() {
 }
 
 #[test]
-fn measuring_a_shortened_segment_records_the_damage() {
+fn measuring_a_shortened_segment_or_the_size_of_a_missing_one_records_the_damage() {
     for is_for_retention in [true, false] {
         let sim = Sim::new(1);
         sim.run(async {
             let (log, shared, _) = open_five_segments(&sim).await;
-            sim.disk().truncate(log_file(4), 400_000).unwrap();
-            match is_for_retention {
-                true => assert_eq!(log.sealed_segments().await.len(), 4),
-                false => assert_eq!(log.figures().await.segments, 5),
+            if is_for_retention {
+                sim.disk().truncate(log_file(4), 400_000).unwrap();
+                assert_eq!(log.sealed_segments().await.len(), 4);
+            } else {
+                sim.disk().delete(log_file(4)).unwrap();
+                assert_eq!(log.figures().await.segments, 5);
             }
             sim.clock().sleep(Duration::from_secs(1)).await;
             assert_eq!(shared.damaged_segments(), 1);

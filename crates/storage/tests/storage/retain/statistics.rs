@@ -1,6 +1,7 @@
 //! The segment, byte and message counts that a log reports match its contents.
 
 use crate::common::*;
+use corelog_io::IoOp;
 use corelog_io::sim::Sim;
 use corelog_storage::{Ack, LogSize};
 
@@ -82,5 +83,27 @@ fn messages_that_polls_cannot_see_yet_are_not_counted() {
         assert!(second.ok().is_some());
         assert_eq!(reported_sizes_and_last_offset(log.figures().await), (1, len, 4, Some(3)));
         log.close().await.unwrap();
+    });
+}
+
+#[test]
+fn the_first_size_after_opening_reads_only_the_headers_before_a_trimmed_start() {
+    let sim = Sim::new(3);
+    sim.run(async {
+        let config = small_segment_config();
+        let model = append_batches_and_close(sim.platform(), config.clone(), &[300_000; 18]).await;
+        let batch_bytes = model.batches[0].0.len() as u64;
+        // Without indexes, the end of a segment could be found only by reading all of it.
+        for segment in [0, 4, 8, 12] {
+            sim.disk().delete(index_file(segment)).unwrap();
+        }
+        for (start, blocks_read) in [(0, 0), (6, 3)] {
+            let log = open(sim.platform(), config.clone()).await;
+            let read_before = sim.disk().bytes(IoOp::Read);
+            assert_eq!(log.figures().await.bytes, (18 - start) * batch_bytes);
+            assert_eq!(sim.disk().bytes(IoOp::Read) - read_before, blocks_read * 4096);
+            log.delete_before(6).await.unwrap();
+            log.close().await.unwrap();
+        }
     });
 }
