@@ -210,7 +210,8 @@ pub trait File: 'static {
         0
     }
 
-    /// The identity of a file that was opened with [`Open::lock`], if the file system provides one.
+    /// The identity of a file that was opened with [`Open::lock`], or with [`Open::dsync`] and
+    /// without [`Open::short`], if the file system provides one.
     fn id(&self) -> Option<FileId> {
         None
     }

@@ -11,7 +11,7 @@ use super::file_content::InFlightWrite;
 use super::state::{OpCompletion, OpOutcome};
 use super::submit::{DiskRequest, all_or_nothing_effect};
 use crate::aligned::AlignedBytes;
-use crate::{BLOCK, Buf, File, IoError, IoOp};
+use crate::{BLOCK, Buf, File, FileId, IoError, IoOp};
 
 /// An open file of a [`SimDisk`]. Breaking the contract of [`File`] (a misaligned position, two
 /// writes in flight on one block, a write through a read-only handle, a close with operations in
@@ -240,6 +240,13 @@ impl File for SimFile {
         let effect = all_or_nothing_effect(move |state, _| Ok(state.tree.content(ino).len()));
         let pending = self.disk.submit(&self.build_request(IoOp::SetLen, None, 0), effect);
         pending.await.map_err(|e| IoError::new(IoOp::SetLen, &self.path, e))
+    }
+
+    /// Only a handle with [`Open::dsync`](crate::Open::dsync) has an identity here.
+    fn id(&self) -> Option<FileId> {
+        let state = self.disk.inner.state.borrow();
+        let handle = state.handles_by_id.get(&self.handle_id).filter(|it| it.dsync)?;
+        Some(FileId { device: 0, inode: handle.ino, created_ns: 0 })
     }
 
     async fn is_linked(&self) -> Result<bool, IoError> {

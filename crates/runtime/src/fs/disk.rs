@@ -47,7 +47,7 @@ pub(crate) struct ShardIo {
     volumes: Volumes,
     pub(crate) in_flight: InFlightCounter,
     pub(crate) phase: Cell<ShardPhase>,
-    pub(crate) leases: Leases<RealBytes>,
+    pub(crate) leases: Rc<Leases<RealBytes>>,
     write_buffer_budget: Budget,
     pub(crate) buffer_allocator: BufferAllocator,
     read_buffer_budget: Budget,
@@ -128,7 +128,7 @@ impl ShardIo {
             volumes,
             in_flight: InFlightCounter::default(),
             phase: Cell::new(ShardPhase::Running),
-            leases: Leases::new(limits.lease_slots, limits.lease_bytes),
+            leases: Rc::new(Leases::new(limits.lease_slots, limits.lease_bytes)),
             write_buffer_budget: Budget::new(limits.write_bytes),
             buffer_allocator: BufferAllocator::new(runtime),
             read_buffer_budget: Budget::new(limits.read_bytes),
@@ -255,7 +255,7 @@ impl RealDisk {
                 fast_open_dir.open_and_get_len_if_path_cached(path, flags)
             }) {
                 return opened.map(|opened| {
-                    (file_identity::file_id_if_locked(&opened.0, open_options), opened, None)
+                    (file_identity::file_id_if_required(&opened.0, open_options), opened, None)
                 });
             }
             let (primary_device, ops) =
@@ -267,7 +267,7 @@ impl RealDisk {
                     rustix::fs::fstat(&opened.0).map_or(primary_device, |stat| stat.st_dev);
                 let other = (device != primary_device)
                     .then(|| (FileSystem::of_file(&opened.0), ops.for_device(device)));
-                Ok((file_identity::file_id_if_locked(&opened.0, open_options), opened, other))
+                Ok((file_identity::file_id_if_required(&opened.0, open_options), opened, other))
             };
             volumes.file_threads_for(path).run_unless_all_threads_hang(IoOp::Open, path, open).await
         };

@@ -11,8 +11,9 @@ use super::file_system::FileSystemKind;
 use super::fileops::retry_on_eintr;
 
 /// See [`corelog_io::File::id`].
-pub(super) fn file_id_if_locked(fd: impl AsFd, open_options: Open) -> Option<FileId> {
-    open_options.lock.then(|| stat_file_id(fd, Path::new("")).ok()?)?
+pub(super) fn file_id_if_required(fd: impl AsFd, open_options: Open) -> Option<FileId> {
+    (open_options.lock || (open_options.dsync && !open_options.short))
+        .then(|| stat_file_id(fd, Path::new("")).ok()?)?
 }
 
 /// See [`corelog_io::Disk::look_up`].

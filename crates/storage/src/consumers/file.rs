@@ -18,7 +18,7 @@ use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform, found};
 use crate::dir::manifest::OPEN_FOR_SLOT_WRITE;
 use crate::dir::{PartitionDir, read_range_double_checked, write_padded};
 use crate::resources::scheduler::{IoClass, IoKind};
-use crate::resources::{FileOf, Shared};
+use crate::resources::{FileOf, PartitionResources, Shared};
 
 /// The maximum length of one read, in bytes.
 const READ_BYTES_MAX: usize = 1 << 20;
@@ -41,6 +41,8 @@ pub(crate) struct OffsetsFileState {
     /// If slot B is blank, the number of entries that slot A had at startup. Releases up to 0.1.4
     /// left slot B unallocated, so writing it may fail on a full disk.
     first_slot_entry_count_if_second_blank: Option<usize>,
+    /// The highest offset in the older slot at startup, to which a power cut may still go back.
+    pub(super) highest_offset_in_older_slot: Option<u64>,
 }
 
 /// The result of loading the consumer offsets from a partition's directory.
@@ -127,6 +129,7 @@ pub(crate) async fn load_offsets<P: Platform>(
                 let is_blank = bytes.iter().flatten().skip(slot_len).all(|byte| *byte == 0);
                 let slot_len = if listed.has_temporary_file { 0 } else { slot_len };
                 offsets_file = OffsetsFileState {
+                    highest_offset_in_older_slot: highest_offset(bytes.as_deref(), slot.other()),
                     last_write_sequence: stored.sequence,
                     next_slot: slot.other(),
                     slot_len,
@@ -160,6 +163,12 @@ pub(crate) async fn load_offsets<P: Platform>(
         file: offsets_file,
         is_damaged,
     }
+}
+
+fn highest_offset(file: Option<&[u8]>, slot: Slot) -> Option<u64> {
+    let (a, b) = file?.split_at(file?.len() / 2);
+    let (table, ..) = OffsetTable::pick(&if slot == Slot::A { a } else { b }.repeat(2)).ok()??;
+    table.entries.iter().map(|entry| entry.offset).max()
 }
 
 /// The bytes of [`CONSUMERS_FILE`], if it exists.
@@ -256,9 +265,11 @@ impl OffsetsFileState {
 
     /// Durably stores `entries`, which must be sorted. They go into the older slot, or into a new
     /// file if they need longer slots. After an error, the previous offsets remain stored.
+    /// With `handle_keeper`, the file's handle is kept for the next store.
     pub(crate) async fn store<P: Platform>(
         &mut self,
         dir: &PartitionDir<P>,
+        handle_keeper: Option<&PartitionResources<P>>,
         entries: Vec<OffsetEntry>,
     ) -> Result<(), IoError> {
         let need = OffsetTable::slot_len(entries.len());
@@ -277,10 +288,14 @@ impl OffsetsFileState {
             let (class, kind) = (IoClass::Metadata, IoKind::SyncedWrite);
             dir.shared.write_at(class, kind, file, buf.freeze(slot_len), at).await
         };
+        let how = Open { short: handle_keeper.is_none(), ..OPEN_FOR_SLOT_WRITE };
         // If the file was removed, fall through and create it again.
         if need <= self.slot_len
-            && let Some(file) = found(dir.shared.open_file(&path, OPEN_FOR_SLOT_WRITE).await)?
+            && let Some(mut file) = found(dir.shared.open_file(&path, how).await)?
         {
+            if let Some(keeper) = handle_keeper {
+                file = keeper.prefer_kept_offsets_handle(file).await?;
+            }
             let is_atomic = self
                 .first_slot_entry_count_if_second_blank
                 .is_some_and(|old| old.max(stored.entries.len()) <= MAX_ENTRIES_IN_ONE_SECTOR);
@@ -294,7 +309,10 @@ impl OffsetsFileState {
                 }
                 written => written?,
             }
-            file.close().await?;
+            match handle_keeper {
+                Some(keeper) => keeper.keep_offsets_handle(file).await?,
+                None => file.close().await?,
+            }
             (
                 self.last_write_sequence,
                 self.next_slot,

@@ -233,7 +233,11 @@ impl OffsetsState {
                 self.lowest_durable_offset = None;
                 (Vec::new(), false)
             }
-            LoadedOffsets::Stored(entries) => (entries, false),
+            // That process may have been lowering them.
+            LoadedOffsets::Stored(entries) => {
+                let older = self.file.highest_offset_in_older_slot;
+                (entries, older >= Some(self.log_end_offset_at_open))
+            }
             LoadedOffsets::ImportedFromIggy(entries) => (entries, true),
             LoadedOffsets::Unreadable(error) | LoadedOffsets::NewerFormat(error) => {
                 self.read_failure =

@@ -20,6 +20,7 @@ use crate::canary::{self, Canary};
 use crate::consumer_key::ConsumerKey;
 use crate::dir::PartitionDir;
 use crate::provisional_commit::ProvisionalCommit;
+use crate::resources::PartitionResources;
 use crate::signal::{Promise, wait_for_either};
 
 /// An offset change that no request waits for becomes durable within this time.
@@ -44,6 +45,7 @@ pub(crate) trait PartitionWithOffsets: Sized + 'static {
     /// True while lost offsets have yet to be restored from the bucket.
     fn awaits_offset_restore(&self) -> bool;
     fn dir(&self) -> &PartitionDir<Self::Platform>;
+    fn resources(&self) -> &PartitionResources<Self::Platform>;
 }
 
 /// Changes offsets and writes them to their file, on behalf of an [`PartitionWithOffsets`].
@@ -296,7 +298,8 @@ impl<O: PartitionWithOffsets> OffsetWriter<O> {
             boxed(dir.create_marker_file(INCOMPLETE_OFFSETS_MARKER)).await?;
             state.borrow_mut().has_incomplete_offsets_marker = true;
         }
-        self.file.store(dir, entries).await?;
+        let is_awaited = !state.borrow().sync_waiters_by_change_sequence.is_empty();
+        self.file.store(dir, is_awaited.then(|| self.owner.resources()), entries).await?;
         if is_marked && !is_partial {
             dir.remove(INCOMPLETE_OFFSETS_MARKER).await?;
             dir.sync().await?;

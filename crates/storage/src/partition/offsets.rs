@@ -14,6 +14,7 @@ use crate::consumers::{
     ConsumerOffsets, OffsetError, OffsetsChange, PartitionWithOffsets, StoresOffsets,
 };
 use crate::dir::PartitionDir;
+use crate::resources::PartitionResources;
 
 impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Returns every consumer and group with its stored offset.
@@ -117,5 +118,9 @@ impl<P: Platform, A: AppendResponder> PartitionWithOffsets for Inner<P, A> {
 
     fn dir(&self) -> &PartitionDir<P> {
         &self.files.dir
+    }
+
+    fn resources(&self) -> &PartitionResources<P> {
+        &self.view.partition_resources
     }
 }

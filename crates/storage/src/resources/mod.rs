@@ -4,6 +4,7 @@
 mod cache;
 mod lru;
 mod metadata_permits;
+mod offsets_handles;
 pub(crate) mod open_files;
 pub(crate) mod read_window;
 mod reader_count;
@@ -72,6 +73,8 @@ struct SharedInner<P: Platform> {
     limits: SharedLimits,
     cache: RefCell<BufferCache<BytesOf<P>>>,
     read_handles: RefCell<SegmentLru<FileOf<P>>>,
+    /// The kept handles of consumer offsets files with their partition instances, oldest first.
+    offsets_handles: RefCell<VecDeque<(u64, FileOf<P>)>>,
     write_handle_limiter: Rc<WriteHandleLimiter>,
     indexes: RefCell<SegmentLru<SparseIndex>>,
     /// The bytes of buffers held by polls in progress.
@@ -124,6 +127,7 @@ impl<P: Platform> Shared<P> {
         let inner = SharedInner {
             cache: RefCell::new(BufferCache::new(limits.cache_bytes)),
             read_handles: RefCell::new(SegmentLru::new(limits.open_files)),
+            offsets_handles: RefCell::default(),
             write_handle_limiter: WriteHandleLimiter::new(limits.active_files),
             indexes: RefCell::new(SegmentLru::new(limits.loaded_indexes)),
             bytes_held_by_polls: Cell::new(0),
@@ -342,9 +346,11 @@ impl<P: Platform> Shared<P> {
         let mut closed = false;
         for _ in 0..HANDLES_TO_CLOSE_WHEN_OUT_OF_FDS {
             let idle = self.inner.read_handles.borrow_mut().take_oldest_unreferenced();
+            let idle =
+                idle.or_else(|| Some(self.inner.offsets_handles.borrow_mut().pop_front()?.1));
             let Some(idle) = idle else { break };
-            // The file was only read, so a close error does not matter. The descriptor is freed
-            // either way.
+            // The file has no unsynced writes, so a close error does not matter. The descriptor is
+            // freed either way.
             let _ = idle.close().await;
             closed = true;
         }
@@ -647,6 +653,7 @@ impl<P: Platform> PartitionResources<P> {
                 self.shared.inner.poisoned_partitions.update(|count| count - 1);
             }
             self.drop_caches_of_segments_below(u64::MAX);
+            drop(self.take_offsets_handle());
         }
     }
 

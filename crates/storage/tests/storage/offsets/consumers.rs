@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::*;
-use corelog_format::{Identifier, Name, OffsetRecord};
+use corelog_format::{Identifier, Name, OffsetFile, OffsetRecord};
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{
@@ -607,5 +607,39 @@ fn a_waiting_poll_returns_on_the_first_message_or_on_timeout() {
         assert!(sim.clock().now_us() - before < 60_000_000);
         let result = result.borrow_mut().take().expect("the poll has returned");
         assert!(matches!(result, Ok(0) | Err(PollError::Closed)), "{result:?}");
+    });
+}
+
+#[test]
+fn awaited_commits_keep_one_handle_and_still_reach_a_file_that_was_replaced_or_removed() {
+    let sim = Sim::new(1);
+    let disk = sim.disk();
+    let path = default_location().dir.join(OFFSETS_FILE);
+    sim.run(async {
+        let log = log_with_messages(&sim, 10).await;
+        let commit = async |offset| {
+            log.store_offset(consumer(1), offset, Ack::Durable).await.unwrap();
+            let stored = OffsetFile::decode(&disk.durable_contents(&path).unwrap(), None).unwrap();
+            assert_eq!(stored.table.entries[0].offset, offset);
+        };
+        commit(0).await;
+        let files_before = disk.open_files();
+        let writes_and_syncs = || [IoOp::Write, IoOp::Sync].map(|op| disk.count(op));
+        let [writes, syncs] = writes_and_syncs();
+        for offset in 1..=5 {
+            commit(offset).await;
+            assert_eq!(disk.open_files(), files_before + 1);
+        }
+        assert_eq!(writes_and_syncs(), [writes + 5, syncs]);
+        let copy = disk.contents(&path).unwrap();
+        disk.delete(&path).unwrap();
+        disk.put(&path, &copy).unwrap();
+        commit(6).await;
+        disk.delete(&path).unwrap();
+        commit(7).await;
+        commit(8).await;
+        log.close().await.unwrap();
+        sim.clock().sleep(Duration::from_millis(10)).await;
+        assert_eq!(disk.open_files(), 0);
     });
 }
