@@ -95,9 +95,6 @@ pub struct Limits {
     /// When a consumer group reassigns a partition, how long it waits for the previously assigned
     /// member to store the offset of the messages that this member has polled. Default 30 s.
     pub group_patience: Duration,
-    /// How long closing waits for polled records to be dropped. After that they stay readable, but
-    /// their memory is leaked. Default 2 s.
-    pub lease_patience: Duration,
 }
 
 impl Default for Limits {
@@ -127,7 +124,6 @@ impl Default for Limits {
             group_members: groups.total_members_max,
             group_partitions: groups.total_partitions_max,
             group_patience: groups.reassignment_timeout,
-            lease_patience: Duration::from_secs(2),
         }
     }
 }

@@ -90,7 +90,7 @@ pub struct OpenSummary {
     /// to open, sorted by id. Damage in one partition does not affect the others.
     pub not_clean: Vec<(PartitionId, Result<OpenReport, ControlError>)>,
     /// Directories that hold data the catalog does not list. They are neither served nor deleted:
-    /// see [`rebuild_catalog`](crate::streams::rebuild_catalog).
+    /// see [`rebuild_catalog`](crate::internal::rebuild_catalog).
     pub unlisted: Vec<PathBuf>,
     /// The limits in force, after scaling to the machine.
     pub limits: Limits,
@@ -496,6 +496,7 @@ impl EngineBuilder {
             retention_coordinator: coordinator,
             backup_lock: Arc::default(),
             changes_in_flight: Arc::default(),
+            joinable_creations: Default::default(),
             is_state_machine: self.partition_open_settings.is_replicated_state_machine,
             scrub_status: None.into(),
             direct_io: facts.direct,
@@ -595,7 +596,6 @@ impl EngineBuilder {
             prefault: self.prefault,
             memory: self.limits.memory_limits(),
             file_threads: self.limits.file_threads_for(shards.count()),
-            lease_timeout: self.limits.lease_patience.min(FOREVER),
             clock_floor_us,
             previous_run_us: dir.catalog_modified_us(),
             before_poll: corelog_shard::poll_own_mailbox,

@@ -145,7 +145,7 @@ impl Catalog {
     ) -> Change<(u32, u32)> {
         let (stream, name, options) = (stream.into(), name.to_owned(), options.into());
         let now_us = crate::catalog::now_us();
-        self.submit_change(move |model| {
+        self.submit_creation(move |model| {
             model.plan_create_topic(stream.to_wire_identifier()?, &name, &options, now_us)
         })
     }
@@ -158,8 +158,8 @@ impl Catalog {
     /// value in `options` accepts whatever the topic has.
     ///
     /// # Errors
-    /// `Option` with [`Fixed`](crate::error::OptionError::Fixed) or
-    /// [`Differs`](crate::error::OptionError::Differs) if the existing topic differs in any other way, and
+    /// `Option` with [`Fixed`](crate::internal::OptionError::Fixed) or
+    /// [`Differs`](crate::internal::OptionError::Differs) if the existing topic differs in any other way, and
     /// the errors of [`Catalog::create_topic`] except `NameTaken`.
     pub fn ensure_topic(
         &self,
@@ -192,7 +192,7 @@ impl Catalog {
                 Change::completed(Ok(ids))
             }
             Some(Err(error)) => Change::completed(Err(error)),
-            _ => self.submit_change(plan),
+            _ => self.submit_creation(plan),
         }
     }
 
@@ -217,7 +217,9 @@ impl Catalog {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # use corelog::{TopicUpdate, error::ChangeError, streams::Catalog};
+    /// # use corelog::internal::TopicUpdate;
+    /// # use corelog::error::ChangeError;
+    /// # use corelog::streams::Catalog;
     /// # fn example(catalog: &Catalog) -> Result<(), ChangeError> {
     /// let update = TopicUpdate::new().message_expiry(Duration::from_secs(3_600));
     /// catalog.alter_topic("shop", "orders", update.max_topic_size(None)).wait()?;
@@ -499,6 +501,21 @@ impl Catalog {
             topic.to_wire_identifier().ok()?,
             partitioning,
         )
+    }
+
+    /// Submits a change that may create a topic, and may then share its commit with others.
+    fn submit_creation<T: Send + 'static>(
+        &self,
+        plan: impl Fn(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
+    ) -> Change<T> {
+        if self.proposal_handler.is_some() {
+            return self.submit_change(plan);
+        }
+        let condition = self.precondition.clone();
+        Change::new(self.control.submit_topic_creation(move |model| {
+            condition.as_ref().map_or(Ok(()), |condition| condition.check(model))?;
+            plan(model)
+        }))
     }
 
     /// Submits a change that leaves the existing topics as they are.

@@ -4,7 +4,6 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use corelog_io::sort::VecMap;
-use corelog_shard::PartitionId;
 
 use crate::api::catalog::Ident;
 use crate::catalog::{CatalogModel, ChangePlan, Resolved};
@@ -25,10 +24,12 @@ pub(crate) struct ChangesInFlight(Mutex<State>);
 struct State {
     next_number: u64,
     targets_by_number: VecMap<u64, ChangeTarget>,
-    /// The number of the change that is being applied, and the first partition that it opens. The
-    /// catalog lists that partition before it is served.
-    opening: Option<(u64, PartitionId)>,
+    /// The number of the change that is being applied, and the ids of the streams and topics whose
+    /// partitions it opens. The catalog lists those partitions before they are served.
+    opening: Option<(u64, Vec<StreamAndTopic>)>,
 }
+
+type StreamAndTopic = (u32, Option<u32>);
 
 /// Keeps a change registered until it is dropped.
 pub(crate) struct ChangeInFlight {
@@ -48,7 +49,7 @@ impl ChangesInFlight {
     /// Whether a change is opening partitions of `topic`, which are therefore not served yet.
     pub(crate) fn are_opening(&self, topic: Resolved) -> bool {
         let ids = (topic.stream.id, topic.topic.map(|it| it.id));
-        self.state().opening.is_some_and(|(_, id)| (id.stream, Some(id.topic)) == ids)
+        self.state().opening.as_ref().is_some_and(|(_, topics)| topics.contains(&ids))
     }
 
     /// Whether a change may alter, rename or delete `topic`, which is in `model`.
@@ -73,10 +74,12 @@ impl ChangesInFlight {
 }
 
 impl ChangeInFlight {
-    /// Call this before `plan` is committed. A plan that opens partitions of several topics has them
-    /// all as its target.
+    /// Call this before `plan` is committed.
     pub(crate) fn record_partitions_to_open(&self, plan: &ChangePlan) {
-        self.all.state().opening = plan.created_partitions.first().map(|it| (self.number, it.id));
+        let partitions = plan.created_partitions.iter();
+        let mut topics = Vec::from_iter(partitions.map(|it| (it.id.stream, Some(it.id.topic))));
+        topics.dedup();
+        self.all.state().opening = Some((self.number, topics));
     }
 }
 

@@ -7,16 +7,17 @@ use corelog_runtime::{MemoryUse, Runtime};
 use corelog_shard::{Call, ControlError, PartitionId, Scope, ShardStats, Shards, Unavailable};
 use corelog_storage::{LogSize, OpenReport};
 
-use crate::api::changes_in_flight::{ChangeTarget, ChangesInFlight};
+use crate::api::changes_in_flight::{ChangeInFlight, ChangeTarget, ChangesInFlight};
 use crate::api::error::ReopenError;
 use crate::api::shard_context::ShardContext;
 use crate::api::stats::EngineStats;
+use crate::api::topic_creations::JoinableCreations;
 use crate::catalog::{
     CatalogHandle, CatalogModel, CatalogQueueError, CatalogWriter, ChangeError, ChangePlan,
 };
 use crate::jobs::user_tasks::JobQueue;
 use crate::lifecycle::backup::BackupLock;
-use crate::lifecycle::reconcile::PartitionReconciler;
+use crate::lifecycle::reconcile::{FailedPartition, PartitionReconciler};
 use crate::lifecycle::scrub_record::ScrubStatus;
 use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::tier::worker::TierWorker;
@@ -37,6 +38,7 @@ pub(crate) struct EngineControl {
     /// Whether a backup is running, during which no partition may be deleted or purged.
     pub(crate) backup_lock: Arc<BackupLock>,
     pub(crate) changes_in_flight: Arc<ChangesInFlight>,
+    pub(crate) joinable_creations: JoinableCreations,
     /// See [`EngineBuilder::state_machine`](crate::EngineBuilder::state_machine).
     pub(crate) is_state_machine: bool,
     pub(crate) scrub_status: Mutex<Option<ScrubStatus>>,
@@ -74,13 +76,6 @@ impl PendingShardStats {
             self.runtime_stats.await.map_err(|_| ControlError::from(Unavailable::Closed))?;
         Ok((stats, report))
     }
-
-    pub(crate) fn wait(self) -> Result<(ShardStats, ShardRuntimeStats), ControlError> {
-        let stats = self.stats.wait()?;
-        let report =
-            self.runtime_stats.recv().map_err(|_| ControlError::from(Unavailable::Closed))?;
-        Ok((stats, report))
-    }
 }
 
 impl EngineControl {
@@ -91,11 +86,9 @@ impl EngineControl {
         target: ChangeTarget,
         plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError> {
-        let creation = self.reconciler.journals().directory_creation();
+        let committer = self.change_committer();
         let plan = move |model: &CatalogModel| {
-            plan(model).map(|(response, plan)| {
-                (response, plan.with_pending_directory_marks(model, creation))
-            })
+            plan(model).map(|(response, plan)| (response, committer.with_marks(model, plan)))
         };
         self.submit_commit_job(target, plan, |response, _, _| response)
     }
@@ -126,30 +119,23 @@ impl EngineControl {
         S: 'static,
     {
         let (done, response) = oneshot::channel();
-        let (reconciler, backup_lock) =
-            (Arc::clone(&self.reconciler), Arc::clone(&self.backup_lock));
+        let committer = self.change_committer();
         let in_flight = self.changes_in_flight.begin(target);
-        let job = move |writer: &CatalogWriter| {
-            let changed = writer.commit_change(|model| {
-                let (response, plan) = plan(model)?;
-                plan.refuse_deletion_during_backup(&backup_lock.protects_partitions)?;
-                reconciler.check_directories_in_place(model, &plan)?;
-                in_flight.record_partitions_to_open(&plan);
-                Ok((response, plan.with_tombstones_dropped(reconciler.take_completed_deletions())))
-            });
-            let applied = changed.and_then(|(response, mut plan)| {
-                let response = complete(response, &writer.model(), &mut plan);
-                let applied = reconciler.apply_plan(&writer.model(), &plan);
-                reconciler.record_opened_partitions_in_catalog(writer);
-                applied.map(|()| response)
-            });
-            drop(in_flight);
-            let _ = done.send(applied);
-        };
-        match self.catalog.submit(job) {
-            Ok(()) => Ok(response),
-            Err(CatalogQueueError::Busy) => Err(ChangeError::Busy),
-            Err(CatalogQueueError::Closed) => Err(ChangeError::Closed),
+        self.joinable_creations.close();
+        self.catalog.submit(move |writer| {
+            let applied = committer.commit_and_apply(writer, in_flight, plan, complete);
+            let _ = done.send(
+                applied.and_then(|(response, failures)| first_failure(failures).map(|()| response)),
+            );
+        })?;
+        Ok(response)
+    }
+
+    pub(super) fn change_committer(&self) -> ChangeCommitter {
+        ChangeCommitter {
+            reconciler: Arc::clone(&self.reconciler),
+            backup_lock: Arc::clone(&self.backup_lock),
+            changes_in_flight: Arc::clone(&self.changes_in_flight),
         }
     }
 
@@ -242,14 +228,56 @@ impl EngineControl {
             io,
             direct_io: self.direct_io,
             runtime: self.runtime,
-            clock_failures: 0,
-            clock_failure: None,
             panics: panics.count,
             panic: panics.last_message,
             scrub: *self.scrub_status(),
             tier: self.tiering.as_ref().map(TierWorker::status),
         }
     }
+}
+
+/// What a job of the catalog's thread needs to carry out changes.
+pub(super) struct ChangeCommitter {
+    reconciler: Arc<PartitionReconciler>,
+    backup_lock: Arc<BackupLock>,
+    pub(super) changes_in_flight: Arc<ChangesInFlight>,
+}
+
+impl ChangeCommitter {
+    /// Adds the marks of the directories that `plan` leaves to be created on first use.
+    pub(super) fn with_marks(&self, model: &CatalogModel, plan: ChangePlan) -> ChangePlan {
+        plan.with_pending_directory_marks(model, self.reconciler.journals().directory_creation())
+    }
+
+    /// Returns the response with the partitions that could not be opened or removed. After an error,
+    /// nothing was changed.
+    pub(super) fn commit_and_apply<S, T>(
+        &self,
+        writer: &CatalogWriter,
+        in_flight: ChangeInFlight,
+        plan: impl FnOnce(&CatalogModel) -> Result<(S, ChangePlan), ChangeError>,
+        complete: fn(S, &CatalogModel, &mut ChangePlan) -> T,
+    ) -> Result<(T, Vec<FailedPartition>), ChangeError> {
+        let reconciler = &self.reconciler;
+        let (response, mut plan) = writer.commit_change(|model| {
+            let (response, plan) = plan(model)?;
+            plan.refuse_deletion_during_backup(&self.backup_lock.protects_partitions)?;
+            reconciler.check_directories_in_place(model, &plan)?;
+            in_flight.record_partitions_to_open(&plan);
+            Ok((response, plan.with_tombstones_dropped(reconciler.take_completed_deletions())))
+        })?;
+        let response = complete(response, &writer.model(), &mut plan);
+        let failures = reconciler.apply_plan(&writer.model(), &plan);
+        reconciler.record_opened_partitions_in_catalog(writer);
+        Ok((response, failures))
+    }
+}
+
+pub(super) fn first_failure(
+    failures: impl IntoIterator<Item = FailedPartition>,
+) -> Result<(), ChangeError> {
+    let first = failures.into_iter().next();
+    first.map_or(Ok(()), |(partition, why)| Err(ChangeError::Partition { partition, why }))
 }
 
 fn open_failed_partition(

@@ -10,6 +10,7 @@
 //! | `model`, `named_map`, `lookup` | the catalog in memory, and lookups in it for embedders |
 //! | `model_lock` | the lock around the model, whose readers do not contend |
 //! | `plan`, `row` | the effects of a change: rows to write, and incarnations that end and begin |
+//! | `joint_plan` | one plan for several new topics |
 //! | `directory_steps` | the directory operations after a change, and at startup |
 //! | `adopt_unlisted` | rows for directories and groups that the catalog does not list |
 //! | `merge`, `offline_access` | the union with a bucket's catalog; access without an engine |
@@ -26,6 +27,7 @@ mod directory_steps;
 mod disk_reserve;
 mod error;
 mod info;
+mod joint_plan;
 mod lookup;
 mod merge;
 mod model;
@@ -163,6 +165,15 @@ pub(crate) enum CatalogQueueError {
     Closed,
 }
 
+impl From<CatalogQueueError> for ChangeError {
+    fn from(error: CatalogQueueError) -> ChangeError {
+        match error {
+            CatalogQueueError::Busy => ChangeError::Busy,
+            CatalogQueueError::Closed => ChangeError::Closed,
+        }
+    }
+}
+
 impl CatalogWriter {
     fn open(
         path: &Path,
@@ -207,9 +218,7 @@ impl CatalogWriter {
         }
         self.store.commit(&plan.rows, || self.model().rows())?;
         let mut model = self.model.write();
-        for row in std::mem::take(&mut plan.rows) {
-            model.apply(row).expect("the rows of a plan fit the model that it was made of");
-        }
+        model.apply_planned(std::mem::take(&mut plan.rows));
         self.change_count.fetch_add(1, Ordering::Release);
         drop(model);
         Ok(plan)

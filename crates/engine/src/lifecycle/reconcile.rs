@@ -13,9 +13,8 @@ use corelog_shard::{Call, ControlError, PartitionId, Shards, Unavailable};
 use corelog_storage::OpenReport;
 
 use crate::catalog::{
-    CatalogError, CatalogJobQueue, CatalogModel, CatalogWriter, ChangeError, ChangePlan,
-    DirectoryCreation, DirectoryStep, EndedIncarnation, PartitionEntry, startup_steps,
-    steps_after_change,
+    CatalogError, CatalogJobQueue, CatalogModel, CatalogWriter, ChangePlan, DirectoryCreation,
+    DirectoryStep, EndedIncarnation, PartitionEntry, startup_steps, steps_after_change,
 };
 use crate::data_dir::{DataDir, PartitionDirContents, list_dir};
 use crate::lifecycle::deferred_open::{BackgroundOpenPriority, DeferredPartitionOpener};
@@ -69,6 +68,9 @@ pub(crate) struct StartupResult {
     /// reserved.
     pub(crate) dirs_missing_from_catalog: Vec<PathBuf>,
 }
+
+/// A partition that a change could not open or remove.
+pub(crate) type FailedPartition = (PartitionId, ControlError);
 
 /// Opens, closes and deletes partitions to match the catalog.
 pub(crate) struct PartitionReconciler {
@@ -360,14 +362,14 @@ impl PartitionReconciler {
         Ok(())
     }
 
-    /// Carries out every step of the committed `plan`, even if some fail. Returns the first failure.
+    /// Carries out every step of the committed `plan`, even if some fail, and returns the failures.
     pub(crate) fn apply_plan(
         &self,
         model: &CatalogModel,
         plan: &ChangePlan,
-    ) -> Result<(), ChangeError> {
+    ) -> Vec<FailedPartition> {
         let (mut closes, mut to_open, mut discarded) = (Vec::new(), Vec::new(), Vec::new());
-        let mut failed = None;
+        let mut failures = Vec::new();
         self.opener
             .forget_incarnations(plan.ended_incarnations.iter().map(|ended| ended.incarnation));
         for step in steps_after_change(plan) {
@@ -392,9 +394,7 @@ impl PartitionReconciler {
                             discarded.push(ended);
                         }
                         Err(error) => {
-                            let (partition, why) =
-                                (ended.id, open_failure_from_io_error(ended.id, error));
-                            failed.get_or_insert(ChangeError::Partition { partition, why });
+                            failures.push((ended.id, open_failure_from_io_error(ended.id, error)));
                         }
                     }
                 }
@@ -411,15 +411,11 @@ impl PartitionReconciler {
             results.extend(self.open_partitions(model, again));
         }
         self.trash.remove_in_background(discarded);
-        for (partition, opened) in results {
-            if let Err(why) = opened {
-                failed.get_or_insert(ChangeError::Partition { partition, why });
-            }
-        }
+        failures.extend(results.into_iter().filter_map(|(id, opened)| Some((id, opened.err()?))));
         for (partition, topic_state) in &plan.retention_and_group_updates {
             self.opener.send_topic_state(model, *partition, topic_state);
         }
-        failed.map_or(Ok(()), Err)
+        failures
     }
 
     pub(crate) fn open_partitions(

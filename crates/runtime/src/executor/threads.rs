@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::affinity;
 use super::lifecycle::ShardSetup;
@@ -63,8 +62,6 @@ pub struct RuntimeOptions {
     pub memory: MemoryLimits,
     /// The total number of file threads, which all shards share. At least one.
     pub file_threads: usize,
-    /// How long a shard waits at shutdown for outstanding leases before it leaks their memory.
-    pub lease_timeout: Duration,
     /// The earliest wall time that a shard's clock reports.
     pub clock_floor_us: u64,
     /// A wall time from the previous run, if there was one.

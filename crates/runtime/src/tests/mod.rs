@@ -102,7 +102,6 @@ fn options(runtime: Runtime, dir: &Path, shards: usize) -> RuntimeOptions {
             lease_bytes: 4 * MIB,
         },
         file_threads: 1,
-        lease_timeout: Duration::from_secs(5),
         clock_floor_us: 0,
         previous_run_us: None,
         io_observer: Arc::new(|_| Rc::new(InFlightOpCounter::default())),
