@@ -114,8 +114,8 @@ impl CommandLine {
     /// Stores the selected command in `settings`. Cluster commands are handled by
     /// [`CommandLine::cluster_action`] instead.
     pub(super) fn store_command_in(&self, settings: &mut Settings) {
+        settings.runs_server = self.command.full_name.is_empty();
         match self.command.full_name {
-            "" => settings.runs_server = true,
             "print-config" => settings.print = true,
             "backup" => {
                 settings.backup = self.command_matches().get_one("destination").cloned();

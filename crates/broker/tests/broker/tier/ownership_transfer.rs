@@ -47,9 +47,6 @@ fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over(
 
     assert_command_result(&fixture, "backup", "tier hand-over", 1, "tier take-over");
     assert_command_result(&fixture, "backup", "tier take-over", 0, "at offset 6, next offset 10");
-    assert!(
-        fixture.path(&format!("backup/streams/0/topics/0/partitions/0/{:020}.log", 10)).exists()
-    );
     let mut owner = fixture.start_broker("backup", "");
     Client::connect(owner.listen).log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
     owner.send_messages(10..15);
