@@ -18,10 +18,16 @@ work=$PWD/target/compatibility
 
 release=3dbff9ce # 0.1.6
 # The named breaks since that release: FAILED CHECK|TEXT IN ITS LOG|TEXT IN CHANGELOG.md
+# shellcheck disable=SC2016 # The backquotes are Markdown.
 breaks=(
   'manual: three_hosts|allow_plaintext|CORELOG_ALLOW_PLAINTEXT=true'
   'interface: default of direct_io|direct_io|--direct-io required'
+  'interface: corelog-broker --backup|--backup|Replace `--backup DEST` with `backup DEST`'
   'rust: tail|name_hash|ConsumerKey::numbered(id)'
+  'rust: tail|tail_blocking|tail(..).into_iter()'
+  'rust: mirror|append_blocking|client.append(..).wait()'
+  'rust: recover|poll_blocking|client.poll(..).wait()'
+  'rust: replay|send_blocking|producer.send(..).wait()'
 )
 
 # Each part takes a tree with a release's files, and leaves the log of each failed check in TREE/failed.
