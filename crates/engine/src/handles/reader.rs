@@ -33,7 +33,7 @@ use crate::{Error, Poll, Result};
 /// [`Record::partition`] tells them apart.
 ///
 /// It fetches one message at first, and more as it goes on, up to about 1 MiB at a time. The readers of
-/// an engine share 48 MiB, so each fetches less while many of them lag.
+/// an engine share 32 MiB, so each fetches less while many of them lag.
 #[must_use = "a reader reads nothing until its messages are taken"]
 pub struct Reader {
     binding: Arc<Binding>,

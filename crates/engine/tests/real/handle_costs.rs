@@ -64,7 +64,7 @@ fn a_thousand_lagging_readers_share_one_budget() {
     let mut readers = Vec::from_iter((0..1000).map(|_| orders.read(9..)));
     readers.iter_mut().for_each(|reader| assert_eq!(reader.take(12).count(), 12));
     let unread_bytes = (counts(&engine).polled_messages - 12_000) * 50_000;
-    assert!(unread_bytes <= 64 << 20, "{unread_bytes}");
+    assert!(unread_bytes <= 48 << 20, "{unread_bytes}");
 
     drop(readers);
     let before = counts(&engine).polls;

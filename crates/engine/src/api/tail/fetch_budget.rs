@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::api::poll::DEFAULT_MAX_BYTES;
 
 /// The bytes that all readers of an engine aim to hold. A reader can always fetch one message.
-const BUDGET_BYTES: usize = 48 << 20;
+const BUDGET_BYTES: usize = 32 << 20;
 /// While the budget is used up, a reader gets only this fraction of its fair share. It does not wait
 /// instead, because the others may never continue.
 const OVERDRAFT_DIVISOR: usize = 4;
