@@ -2,7 +2,7 @@
 //! which messages of a batch are returned.
 //!
 //! A batch must be in a single buffer to be verified and shared, and batches are not block-aligned.
-//! The index records the start of a batch about every 64 KiB, so read windows end at index entries
+//! The index records the start of a batch about every 16 KiB, so read windows end at index entries
 //! and are rounded out to blocks. Each window then holds whole batches, and adjacent windows share
 //! at most one block.
 //!

@@ -11,7 +11,7 @@ use crate::segment::index::SparseIndex;
 const HINTS_MAX: usize = 512;
 /// Beyond this many hints, the hints of idle readers are dropped.
 const IDLE_HINTS_MAX: usize = 32;
-/// The number of most recent hints that may keep an index excerpt, of 6 KiB each.
+/// The number of most recent hints that may keep an index excerpt, of 24 KiB each.
 const INDEX_EXCERPTS_MAX: usize = 4;
 
 /// The position at which a poll ended. `position` is the start or the end of a verified batch.

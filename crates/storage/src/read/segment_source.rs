@@ -20,7 +20,7 @@ use crate::segment::set::index_path;
 
 /// The number of index entries that a reader keeps between polls. They cover 16 MiB of log by
 /// default.
-const INDEX_EXCERPT_ENTRIES: usize = 256;
+const INDEX_EXCERPT_ENTRIES: usize = 1024;
 
 /// A position from which to read a segment: a batch with the first offset `offset` begins at
 /// `position`.

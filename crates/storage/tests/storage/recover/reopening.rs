@@ -380,7 +380,9 @@ fn a_failed_reopen_reports_its_cause_and_loses_nothing() {
 fn a_reopen_reports_damage_in_durable_batches_without_truncating() {
     let sim = Sim::new(4);
     sim.run(async {
-        let log = open(sim.platform(), LogConfig::default()).await;
+        // Recovery starts at the last index entry, which must precede the damage.
+        let config = LogConfig { index_step: 64 << 10, ..LogConfig::default() };
+        let log = open(sim.platform(), config).await;
         let mut history = AppendHistory::default();
         for tag in 0..6 {
             history.append(&log, batch(tag, &[5_000]), Ack::Durable);

@@ -12,7 +12,8 @@ fn segment_and_index_are_uploaded_verbatim() {
     let mut world = TestWorld::new();
     (world.config.local_bytes, world.config.part_bytes) = (u64::MAX, 256 << 10);
     world.sim.run(async {
-        world.append_segment(&world.start_node().await, &mut LogModel::default(), 40, 10_000).await;
+        // The bucket's index has an entry per 64 KiB, so with larger batches it equals the local one.
+        world.append_segment(&world.start_node().await, &mut LogModel::default(), 6, 70_000).await;
         for (kind, path) in [(FileKind::Log, log_file(0)), (FileKind::Index, index_file(0))] {
             let key = world.object_key(0, kind);
             let object = world.store.with(|objects| objects[&key].clone());
