@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::jobs::JobsArgs;
 use crate::logs::LogKind;
 use crate::workload::{WorkloadClass, WorkloadSize};
 
@@ -19,6 +20,8 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Run the benchmark and print one Markdown table per class
     Run(RunArgs),
+    /// Measure whole jobs on the handles and on SQLite, and print a Markdown table
+    Jobs(JobsArgs),
     /// Measure one log once in a separate process and print JSON
     #[command(hide = true)]
     Child(ChildArgs),

@@ -5,9 +5,12 @@
 //! reads everything back and verifies it (`child`). The medians become one table per workload class
 //! (`table`). A workload class is a durability guarantee with a number of producers (`workload`).
 //! Classes are never mixed, because the guarantee determines the cost of an append.
+//!
+//! `peers jobs` measures whole jobs instead, and compares them with SQLite (`jobs`).
 
 mod args;
 mod child;
+mod jobs;
 mod logs;
 mod producer;
 mod resource_usage;
@@ -27,6 +30,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 fn main() -> ExitCode {
     let done = match args::Cli::parse().command {
         args::Command::Run(args) => rounds::run_comparison(&args),
+        args::Command::Jobs(args) => jobs::run(&args),
         args::Command::Child(args) => child::measure_log_once(&args),
     };
     match done {

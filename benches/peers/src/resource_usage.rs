@@ -69,11 +69,18 @@ pub(crate) fn peak_resident_bytes() -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// Returns the disk space allocated to the files under `dir`. Holes do not count.
+/// Returns the bytes that this process has read from devices, rather than from the page cache.
+pub(crate) fn bytes_read_from_devices() -> Result<u64, crate::BoxError> {
+    let text = fs::read_to_string("/proc/self/io")?;
+    let bytes = text.lines().find_map(|line| line.strip_prefix("read_bytes: "));
+    Ok(bytes.ok_or("the kernel does not count read bytes")?.parse()?)
+}
+
+/// Returns the disk space allocated to the files and directories under `dir`. Holes do not count.
 pub(crate) fn allocated_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let one = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(data) if data.is_dir() => allocated_bytes(&entry.path()),
+        Ok(data) if data.is_dir() => data.blocks() * 512 + allocated_bytes(&entry.path()),
         Ok(data) => data.blocks() * 512,
         Err(_) => 0,
     };

@@ -40,15 +40,7 @@ impl Row {
 
     /// Returns the median of a metric, or `None` if no round has it.
     fn median(&self, key: &str) -> Option<f64> {
-        let mut all: Vec<f64> =
-            self.round_results.iter().filter_map(|round| round[key].as_f64()).collect();
-        all.sort_by(f64::total_cmp);
-        let middle = all.len() / 2;
-        match all.len() {
-            0 => None,
-            len if len % 2 == 1 => Some(all[middle]),
-            _ => Some(f64::midpoint(all[middle - 1], all[middle])),
-        }
+        median(self.round_results.iter().filter_map(|round| round[key].as_f64()).collect())
     }
 
     /// Returns the payload bytes that each round read back and verified. `None` if a round verified
@@ -137,5 +129,15 @@ fn format_number(value: Option<f64>) -> String {
             }
             grouped
         }
+    }
+}
+
+pub(crate) fn median(mut all: Vec<f64>) -> Option<f64> {
+    all.sort_by(f64::total_cmp);
+    let middle = all.len() / 2;
+    match all.len() {
+        0 => None,
+        len if len % 2 == 1 => Some(all[middle]),
+        _ => Some(f64::midpoint(all[middle - 1], all[middle])),
     }
 }
