@@ -6,6 +6,7 @@ use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 use std::task::Waker;
 
 use corelog_io::counted::Mutex;
+use futures_util::task::AtomicWaker;
 
 /// The truncations of one partition that its holder has yet to learn of. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -16,12 +17,13 @@ struct Watch {
     /// The number of truncations so far. It changes only while `unseen` is locked.
     count: AtomicU64,
     unseen: Mutex<Unseen>,
+    /// Outside the lock, because every poll of a reader sets it.
+    waker: AtomicWaker,
 }
 
 #[derive(Debug, Default)]
 struct Unseen {
     lowest_end: Option<u64>,
-    waker: Option<Waker>,
 }
 
 impl TruncationWatch {
@@ -46,7 +48,7 @@ impl TruncationWatch {
 
     /// Makes the next truncation wake `waker`, in place of an earlier one.
     pub fn set_waker(&self, waker: &Waker) {
-        self.lock().waker = Some(waker.clone());
+        self.0.waker.register(waker);
     }
 
     fn lock(&self) -> MutexGuard<'_, Unseen> {
@@ -78,7 +80,7 @@ impl TruncationWatchers {
             let mut unseen = watch.lock();
             unseen.lowest_end = Some(unseen.lowest_end.map_or(end, |lowest| lowest.min(end)));
             watch.0.count.fetch_add(1, Ordering::AcqRel);
-            unseen.waker.take()
+            watch.0.waker.take()
         };
         others.filter_map(record).collect()
     }
