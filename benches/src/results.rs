@@ -263,13 +263,6 @@ impl Phase {
         median_interval(&self.round_ratios_to_baseline())
     }
 
-    /// Returns the fraction of the baseline's performance that the engine reaches, where 1 means
-    /// equal. The ratio is inverted if lower values are better.
-    pub(crate) fn fraction_of_baseline(&self) -> Option<f64> {
-        let ratio = self.median_ratio_to_baseline()?;
-        Some(if self.metric.lower_is_better() { ratio.recip() } else { ratio })
-    }
-
     fn round_ratios_to_baseline(&self) -> Vec<f64> {
         self.engine_and_baseline_values()
             .iter()
@@ -425,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn fraction_of_baseline_inverts_the_ratio_when_lower_is_better() {
+    fn the_ratio_to_the_baseline_omits_rounds_without_one() {
         let round = |engine_value, baseline_value| PhaseRound {
             start_time_in_run: Duration::ZERO,
             elapsed: Duration::from_secs(1),
@@ -451,13 +444,8 @@ mod tests {
             baseline_name: "",
             rounds: vec![round(200.0, Some(100.0)), round(999.0, None)],
         };
-        assert_eq!(
-            (phase.median_ratio_to_baseline(), phase.fraction_of_baseline()),
-            (Some(2.0), Some(0.5))
-        );
-        phase.metric = PhaseMetric::MbPerS;
-        assert_eq!(phase.fraction_of_baseline(), Some(2.0));
+        assert_eq!(phase.median_ratio_to_baseline(), Some(2.0));
         phase.rounds.clear();
-        assert_eq!((phase.engine_median(), phase.fraction_of_baseline()), (None, None));
+        assert_eq!((phase.engine_median(), phase.median_ratio_to_baseline()), (None, None));
     }
 }

@@ -55,8 +55,6 @@ impl Report<'_> {
                 confidence_interval_json(phase.baseline_ratio_confidence_interval())
             }),
         );
-        let rounds = 0..results.completed_rounds as usize;
-        put("rounds", rounds.map(|number| self.round_overview_json(number)).collect());
         with_phase_summaries(Value::Object(json))
     }
 
@@ -71,27 +69,6 @@ impl Report<'_> {
             values.insert(baseline_ratio_json_key(phase.name), value_of(phase));
         }
         Value::Object(values)
-    }
-
-    /// Returns the engine's and the raw I/O baseline's results for the three standard phases of one
-    /// round.
-    fn round_overview_json(&self, number: usize) -> Value {
-        let keys = [
-            ("append", "append_mb_per_s", "ceiling_write_mb_per_s"),
-            ("poll", "poll_mb_per_s", "ceiling_read_mb_per_s"),
-            ("durable", "durable_p50_us", "ceiling_sync_write_p50_us"),
-        ];
-        let mut pairs = Map::new();
-        for (name, engine_key, baseline_key) in keys {
-            let round = self.phase(name).and_then(|phase| phase.rounds.get(number));
-            pairs
-                .insert(engine_key.to_owned(), json!(round.map(|round| round.engine_metric_value)));
-            pairs.insert(
-                baseline_key.to_owned(),
-                json!(round.and_then(|round| round.baseline_metric_value)),
-            );
-        }
-        Value::Object(pairs)
     }
 
     fn baseline_json(&self) -> Value {
@@ -152,7 +129,6 @@ fn phase_json(phase: &Phase) -> Value {
         // Always true: the engine cannot open without direct I/O, and it is reopened before the
         // read phases.
         "direct_io": true,
-        "page_cache": "bypassed",
         "loop": phase.pacing.name(),
         "outstanding": outstanding,
         "scheduled_operations_per_s": scheduled,
@@ -173,7 +149,6 @@ fn phase_json(phase: &Phase) -> Value {
             "engine": phase.engine_median(),
             "ceiling": phase.baseline_median(),
             "ceiling_is": phase.baseline_name,
-            "of_ceiling": phase.fraction_of_baseline(),
         },
         "matched": phase.compare_with_workload_matched_baseline(),
         "with_sync": phase.throughput_with_final_sync(),

@@ -10,6 +10,7 @@ const RUN_SCHEMA: &str = include_str!("../../schema/run-1.json");
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum JsonOutputKind {
     Run,
+    #[value(name = "ceiling")]
     RawIo,
     Compare,
     Crash,

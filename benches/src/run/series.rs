@@ -43,9 +43,6 @@ pub(super) struct PhaseThroughput {
     pub(super) raw_io_mb_per_s: f64,
     /// `mb_per_s` divided by `raw_io_mb_per_s`. The table shows this value.
     pub(super) share: f64,
-    /// The median of the rounds' ratios of engine to baseline throughput.
-    #[serde(rename = "of_ceiling")]
-    of_raw_io: f64,
     /// The same metrics including the final sync. Only the append phase has them.
     #[serde(skip_serializing_if = "Option::is_none")]
     with_sync: Option<Box<PhaseThroughput>>,
@@ -53,26 +50,21 @@ pub(super) struct PhaseThroughput {
 
 impl PhaseThroughput {
     pub(super) fn from_results(results: &RunResults, phase: &str) -> PhaseThroughput {
-        let [mb_per_s, raw_io_mb_per_s, of_raw_io] =
-            [Phase::engine_median, Phase::baseline_median, Phase::median_ratio_to_baseline]
-                .map(|value| results.phase(phase).and_then(value).unwrap_or(f64::NAN));
+        let [mb_per_s, raw_io_mb_per_s] = [Phase::engine_median, Phase::baseline_median]
+            .map(|value| results.phase(phase).and_then(value).unwrap_or(f64::NAN));
         let synced = results.phase(phase).and_then(Phase::throughput_with_final_sync);
-        let with_sync = synced
-            .map(|it| Box::new(PhaseThroughput::new(it.mb_per_s, it.raw_io_mb_per_s, it.ratio)));
-        PhaseThroughput { with_sync, ..PhaseThroughput::new(mb_per_s, raw_io_mb_per_s, of_raw_io) }
+        let with_sync =
+            synced.map(|it| Box::new(PhaseThroughput::new(it.mb_per_s, it.raw_io_mb_per_s)));
+        PhaseThroughput { with_sync, ..PhaseThroughput::new(mb_per_s, raw_io_mb_per_s) }
     }
 
-    fn new(mb_per_s: f64, raw_io_mb_per_s: f64, of_raw_io: f64) -> PhaseThroughput {
+    fn new(mb_per_s: f64, raw_io_mb_per_s: f64) -> PhaseThroughput {
         let share = fraction_of_baseline_speed(mb_per_s, raw_io_mb_per_s, false);
-        PhaseThroughput { mb_per_s, raw_io_mb_per_s, share, of_raw_io, with_sync: None }
+        PhaseThroughput { mb_per_s, raw_io_mb_per_s, share, with_sync: None }
     }
 
     /// Returns the metrics that include the final sync, or NaNs if there are none.
     pub(super) fn including_final_sync(&self) -> PhaseThroughput {
-        self.with_sync.as_deref().cloned().unwrap_or(PhaseThroughput::new(
-            f64::NAN,
-            f64::NAN,
-            f64::NAN,
-        ))
+        self.with_sync.as_deref().cloned().unwrap_or(PhaseThroughput::new(f64::NAN, f64::NAN))
     }
 }

@@ -75,7 +75,7 @@ fn a_run_writes_the_stable_json_keys_and_honours_the_keep_flag() {
         assert!(value.is_some_and(|value| value > 0.0), "{pointer}: {value:?}");
     }
     assert!(json["machine"]["kernel"].is_string(), "{}", json["machine"]);
-    assert_eq!(json["rounds"].as_array().unwrap().len(), 2);
+    assert_eq!(json["append"]["rounds"].as_array().unwrap().len(), 2);
     // Both rounds were kept. Each has one segment per partition: three in the main topic and one in
     // the durable topic.
     let logs = segment_files_below(&dir.join("here"));

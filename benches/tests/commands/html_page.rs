@@ -59,7 +59,6 @@ fn the_page_shows_results_before_warnings_and_times_in_readable_units() {
     let page = render_page("page-readable", |run| {
         run["doubts"] = json!(["A warning."]);
         run["append"]["matched"]["ratio"] = json!(0.485);
-        run["append"]["figure"]["of_ceiling"] = json!(0.485);
         run["ratio_interval_95"]["append"] = json!([0.4, 0.6]);
     });
     assert!(page.find("% of raw I/O").unwrap() < page.find("A warning.").unwrap());

@@ -1,5 +1,4 @@
-//! A broker for clients of Apache Iggy's protocol 0.11, built on the public API of the `corelog`
-//! engine.
+//! A broker for clients of Apache Iggy's protocol 0.11, built on the `corelog` engine.
 //!
 //! This crate is internal, and its API may change in any release. Programs depend on `corelog`.
 //!
