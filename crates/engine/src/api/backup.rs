@@ -38,13 +38,6 @@ impl Client {
         self.backup_expecting(path.as_ref(), options, tier, Expected::default())
     }
 
-    /// Like [`Client::backup`], but downloads the evicted segments from `tier`, with which the engine
-    /// need not have been opened. `tier` is only read. If it is `None`, the backup fails if anything
-    /// was evicted.
-    pub fn backup_self_contained(&self, path: impl AsRef<Path>, tier: Option<&Tier>) -> Backup {
-        self.backup_expecting(path.as_ref(), BackupOptions::default(), tier, Expected::default())
-    }
-
     /// Returns how far the running backup has come, or `None` if there is none.
     pub fn backup_progress(&self) -> Option<BackupProgress> {
         self.control.backup_lock.progress()

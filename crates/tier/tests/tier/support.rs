@@ -4,6 +4,8 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use corelog::backup::BackupOptions;
+use corelog::internal::{Backup, Expected};
 use corelog::internal::{TierStats, TierStatus};
 use corelog::machine::Runtime;
 use corelog::tier::Tier;
@@ -199,4 +201,10 @@ pub(crate) fn wait_for_catalog_upload(client: &Client) {
 
 pub(crate) fn tier_status(client: &Client) -> TierStatus {
     client.totals().wait().unwrap().tier.unwrap()
+}
+
+/// Starts a backup that downloads the evicted segments from `tier`, as the `backup` command does for a
+/// stopped directory.
+pub(crate) fn back_up_from_tier(client: &Client, to: PathBuf, tier: Option<&Tier>) -> Backup {
+    client.backup_expecting(&to, BackupOptions::default(), tier, Expected::default())
 }

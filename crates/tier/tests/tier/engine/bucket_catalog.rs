@@ -11,6 +11,7 @@ use corelog_testkit::wait::until;
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
+use crate::support::back_up_from_tier;
 use crate::support::{
     Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload,
     wait_for_evicted_segments, wait_for_tier_status,
@@ -112,7 +113,7 @@ fn a_node_cannot_overwrite_the_bucket_catalog_of_another_node_with_the_same_part
     let (fixture, other) = (Fixture::with_evicted_segments(), Fixture::new());
     let (engine, client) = fixture.open("data");
     wait_for_catalog_upload(&client);
-    client.backup_self_contained(other.path("data"), Some(&fixture.tier())).wait().unwrap();
+    back_up_from_tier(&client, other.path("data"), Some(&fixture.tier())).wait().unwrap();
     engine.close_blocking().unwrap();
     let generation = |of: &Fixture| {
         RemoteCatalog::decode(&of.bucket_catalog_bytes().unwrap()).unwrap().generation

@@ -17,6 +17,7 @@ use super::{
     PROCEDURE_TIMEOUT, fixture_with_backup, run_with_bucket, run_without_bucket,
     tier_with_users_file, try_take_over, upload_all, upload_and_restore,
 };
+use crate::support::back_up_from_tier;
 use crate::support::{
     Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
     wait_for_evicted_segments,
@@ -58,7 +59,7 @@ fn corrupt_local_file(fixture: &Fixture, offset: u64) {
 fn back_up(fixture: &Fixture, name: &str) -> Result<(), String> {
     let (_engine, client) = open_with_client(fixture.builder("old").pause_tier());
     let backup =
-        client.backup_self_contained(fixture.path(name), Some(&tier_with_users_file(fixture)));
+        back_up_from_tier(&client, fixture.path(name), Some(&tier_with_users_file(fixture)));
     backup.wait().map(drop).map_err(|error| error.to_string())
 }
 

@@ -17,6 +17,7 @@ use super::{
     run_with_bucket, run_without_bucket, tier_with_users_file, try_take_over, upload_all,
     upload_and_restore,
 };
+use crate::support::back_up_from_tier;
 use crate::support::{
     Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload,
     wait_for_evicted_segments, wait_for_tier_status,
@@ -200,8 +201,7 @@ fn a_self_contained_backup_adopts_the_buckets_retention_on_take_over() {
     let fixture = fixture_with_backup();
     upload_all(&fixture, "old");
     run_without_bucket(&fixture, "old", |client| {
-        client
-            .backup_self_contained(fixture.path("whole"), Some(&tier_with_users_file(&fixture)))
+        back_up_from_tier(&client, fixture.path("whole"), Some(&tier_with_users_file(&fixture)))
             .wait()
             .unwrap();
     });

@@ -10,6 +10,7 @@ use super::{
     copy_path, fixture_with_backup, run_with_bucket, run_without_bucket, tier_with_users_file,
     try_take_over, upload_all, upload_and_restore,
 };
+use crate::support::back_up_from_tier;
 use crate::support::{PARTITION, append, assert_messages};
 
 #[track_caller]
@@ -26,7 +27,7 @@ fn a_trim_inside_an_evicted_or_a_local_segment_holds_in_restores_and_backups() {
         let tier = tier_with_users_file(&fixture);
         run_with_bucket(&fixture, "old", |client| {
             client.delete_before(PARTITION, start).wait().unwrap();
-            client.backup_self_contained(fixture.path("copy"), Some(&tier)).wait().unwrap();
+            back_up_from_tier(&client, fixture.path("copy"), Some(&tier)).wait().unwrap();
         });
         run_without_bucket(&fixture, "copy", |client| assert_log_is(client, start..6));
         upload_all(&fixture, "old");

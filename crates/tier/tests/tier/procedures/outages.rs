@@ -14,6 +14,7 @@ use super::fault_injection::{fault_injecting_tier, tier_sending_conditional_writ
 use super::{
     PROCEDURE_TIMEOUT, add_topic, fixture_with_backup, run_with_bucket, run_without_bucket,
 };
+use crate::support::back_up_from_tier;
 use crate::support::{
     PARTITION, assert_messages, open_with_client, tier_status, wait_for_catalog_upload,
     wait_for_tier_status,
@@ -32,7 +33,7 @@ fn backups_restores_and_take_overs_retry_every_failed_store_request() {
     });
     run_without_bucket(&fixture, "old", |client| {
         let back_up =
-            |name, tier| client.backup_self_contained(fixture.path(name), Some(&tier)).wait();
+            |name, tier| back_up_from_tier(&client, fixture.path(name), Some(&tier)).wait();
         back_up("whole", tier.clone()).unwrap();
         assert!(matches!(
             back_up("failed", tier.clone().retry_for(Duration::ZERO)),
@@ -62,9 +63,12 @@ fn backup_restore_take_over_and_hand_over_fail_fast_if_the_store_never_responds(
             take_over(fixture.path("backup"), &tier, OnDivergence::Refuse).unwrap_err().to_string(),
         );
         run_without_bucket(&fixture, "old", |client| {
-            let result = client
-                .backup_self_contained(fixture.path(&format!("whole-{}", cause.len())), Some(&tier))
-                .wait();
+            let result = back_up_from_tier(
+                &client,
+                fixture.path(&format!("whole-{}", cause.len())),
+                Some(&tier),
+            )
+            .wait();
             assert_cause(result.unwrap_err().to_string());
         });
         let error =

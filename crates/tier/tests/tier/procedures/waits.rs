@@ -15,6 +15,7 @@ use super::{
     consumer_key, copy_path, run_with_bucket, run_without_bucket, tier_with_users_file,
     try_take_over,
 };
+use crate::support::back_up_from_tier;
 use crate::support::{
     Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
     wait_for_catalog_upload, wait_for_evicted_segments, wait_for_tier_status,
@@ -260,7 +261,7 @@ fn with_tiering_off_a_backup_of_a_stopped_directory_has_remedies_that_need_no_bu
         take_over(fixture.path("ordinary"), &empty.tier(), OnDivergence::KeepLocal).unwrap();
         assert!(accepts_append(&fixture, "ordinary"));
         let (engine, client) = open_with_client(stopped());
-        let report = client.backup_self_contained(fixture.path("whole"), None).wait().unwrap();
+        let report = back_up_from_tier(&client, fixture.path("whole"), None).wait().unwrap();
         engine.close_blocking().unwrap();
         assert!(!report.needs_take_over && accepts_append(&fixture, "whole"));
     }

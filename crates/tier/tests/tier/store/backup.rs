@@ -9,6 +9,7 @@ use corelog_testkit::wait::until;
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
+use crate::support::back_up_from_tier;
 use crate::support::{
     Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
     wait_for_evicted_segments, wait_for_tier_status,
@@ -71,7 +72,7 @@ fn a_backup_counts_and_downloads_segments_that_only_the_bucket_lists() {
             .omitted_messages,
         8
     );
-    client.backup_self_contained(fixture.path("whole"), Some(&fixture.tier())).wait().unwrap();
+    back_up_from_tier(&client, fixture.path("whole"), Some(&fixture.tier())).wait().unwrap();
     let (_copy, copy) = open_with_client(fixture.builder("whole"));
     assert_messages(&copy, PARTITION, 0..10, 1);
 }
@@ -92,7 +93,7 @@ fn a_backup_replaces_a_damaged_local_segment_with_the_buckets_copy() {
     bytes[1000] ^= 1;
     fs::write(&path, bytes).unwrap();
     let (_engine, client) = open_with_client(fixture.builder("data"));
-    client.backup_self_contained(fixture.path("whole"), Some(&fixture.tier())).wait().unwrap();
+    back_up_from_tier(&client, fixture.path("whole"), Some(&fixture.tier())).wait().unwrap();
     let (_copy, copy) = open_with_client(fixture.builder("whole"));
     assert_messages(&copy, PARTITION, 0..6, 1);
 }
@@ -102,7 +103,7 @@ fn a_backup_stays_incomplete_if_an_object_is_damaged_or_missing() {
     let fixture = fixture_with_evicted_messages();
     let (_engine, client) = open_with_client(fixture.builder("data"));
     let fail = |name, tier| {
-        let error = client.backup_self_contained(fixture.path(name), tier).wait().unwrap_err();
+        let error = back_up_from_tier(&client, fixture.path(name), tier).wait().unwrap_err();
         assert!(fixture.path(name).join("BACKUP-INCOMPLETE").exists());
         error
     };
@@ -123,7 +124,7 @@ fn a_backup_stays_incomplete_if_an_object_is_damaged_or_missing() {
         assert!(error.contains(offsets) && error.contains(key), "{error}");
     }
     block_on(fixture.store.put(key, intact)).unwrap();
-    client.backup_self_contained(fixture.path("whole"), Some(&tier)).wait().unwrap();
+    back_up_from_tier(&client, fixture.path("whole"), Some(&tier)).wait().unwrap();
 }
 
 #[test]
@@ -155,7 +156,7 @@ fn a_backup_has_each_batch_once_if_local_segments_and_bucket_objects_partly_over
     fs::write(file("data", 2), &log[log.len() / 4..]).unwrap();
     [0, 4].into_iter().for_each(|base| fs::remove_file(file("data", base)).unwrap());
     let (_engine, client) = open_with_client(fixture.builder("data"));
-    client.backup_self_contained(fixture.path("whole"), Some(&fixture.tier())).wait().unwrap();
+    back_up_from_tier(&client, fixture.path("whole"), Some(&fixture.tier())).wait().unwrap();
     assert!(sealed("whole") == log);
     let (_copy, copy) = open_with_client(fixture.builder("whole"));
     assert_messages(&copy, PARTITION, 0..10, 1);
@@ -190,7 +191,7 @@ fn a_backup_keeps_everything_else_if_an_object_is_lost() {
     let keys = fixture.object_keys(fixture.incarnations_in_bucket()[0]);
     block_on(fixture.store.delete(keys.iter().find(|it| it.ends_with(".log")).unwrap())).unwrap();
     let (_engine, client) = open_with_client(fixture.builder("data"));
-    let backup = client.backup_self_contained(fixture.path("backup"), Some(&fixture.tier()));
+    let backup = back_up_from_tier(&client, fixture.path("backup"), Some(&fixture.tier()));
     let error = backup.wait().unwrap_err();
     let BackupError::Incomplete { shortfall, marker } = error else { panic!("{error}") };
     assert_eq!(shortfall.missing, [(PARTITION, 0..4)]);
