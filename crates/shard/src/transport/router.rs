@@ -239,7 +239,7 @@ impl Shards {
     /// Sets a partition's policy.
     ///
     /// # Errors
-    /// As [`Shards::follow`].
+    /// As [`Shards::set_topic_settings`].
     pub fn set_policy(&self, partition: PartitionId, policy: Policy) -> Result<(), Unavailable> {
         self.send_without_reply(
             partition,
