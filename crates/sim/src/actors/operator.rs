@@ -122,6 +122,7 @@ async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
     if world.rolls_by_age_and_trims_on_seal {
         let mut policy = Policy::default();
         policy.roll_by_age = true;
+        policy.first_segment_bytes = Some(32 << 10);
         // A size limit in the policy deletes segments whenever one is sealed. Set it only if the
         // shard already runs retention in the background, because only then does the oracle allow
         // deletions at any time.
