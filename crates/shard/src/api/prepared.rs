@@ -1,7 +1,7 @@
 //! An append that is encoded on one thread, and may wait for capacity on another.
 
 use corelog_format::AsMessage;
-use corelog_storage::{Ack, Position, Run};
+use corelog_storage::{Ack, Position, Run, TruncationWatch};
 
 use crate::api::client::{AppendCall, Client, Submission, UnsentBatch};
 use crate::api::waitable::Waitable;
@@ -19,7 +19,8 @@ pub struct PreparedAppend {
 
 impl Client {
     /// Encodes `messages` like [`Client::append_messages`], without appending them. The append
-    /// belongs to `run`. With a `position`, it is conditional, like [`Client::append_if`].
+    /// belongs to `run`. With a `position`, it is conditional, like [`Client::append_if`], and also
+    /// fails if the watch shows that its offset was truncated.
     ///
     /// # Errors
     /// `Build` if the messages do not form one batch.
@@ -29,11 +30,11 @@ impl Client {
         messages: impl IntoIterator<Item: AsMessage>,
         ack: Ack,
         run: Run,
-        position: Option<Position>,
+        position: Option<(Position, TruncationWatch)>,
     ) -> Result<PreparedAppend, AppendError> {
         let mut batch = self.build_batch(partition, messages)?.in_run(run);
-        if let Some(position) = position {
-            batch = batch.only_at(position);
+        if let Some((position, watch)) = position {
+            batch = batch.only_at(position).unless_truncated(watch);
         }
         Ok(PreparedAppend { partition, batch: UnsentBatch::Verified(batch), ack })
     }
