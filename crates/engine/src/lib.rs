@@ -33,6 +33,7 @@
 //! | wait for new messages; read in async code | [`Reader::follow`], [`Reader::follow_for`]; [`Reader::into_stream`] |
 //! | continue where a consumer stopped | [`Topic::consumer`], [`Consumer::read`], [`Consumer::commit`] |
 //! | use several partitions | [`Topic::partition`], [`Topic::partition_for`] |
+//! | remove a suffix; restart empty at a higher offset | [`Topic::truncate`]; [`Topic::restart_at`] |
 //! | back up; observe | [`Engine::backup`]; [`Engine::stats`] |
 //!
 //! # Retention
