@@ -12,6 +12,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
 
+use corelog::error::TailError;
 use corelog::{Engine, Record, Topic, TopicConfig};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LeaderIdOf, LogIdOf, VoteOf};
@@ -90,7 +91,13 @@ impl RaftLogReader<Types> for RaftLog {
         let mut records = self.entries.read(range).into_stream();
         let mut entries = Vec::new();
         while let Some(record) = records.next().await {
-            entries.push(decode(&record?)?);
+            match record {
+                // Entries may be missing at the end of the range.
+                Err(error) if matches!(error.downcast_ref(), Some(TailError::Truncated { .. })) => {
+                    break;
+                }
+                record => entries.push(decode(&record?)?),
+            }
         }
         Ok(entries)
     }

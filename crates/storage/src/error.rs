@@ -492,8 +492,8 @@ pub enum LogError {
     },
     /// The log has another copy, which would still hold the deleted messages.
     #[error(
-        "cannot truncate or restart a log that has a bucket, replicas or a repair source, because \
-         they could bring the messages back; use an engine without them"
+        "cannot truncate or restart a log that has replicas or a repair source, or was ever tiered, \
+         because those copies could bring the messages back; use a log without them"
     )]
     HasCopies,
     /// A backup is copying the partition.

@@ -20,7 +20,7 @@ const CHECKED_FOLDERS: &[&str] = &[
 
 /// Files in which the same words mean something else.
 const EXEMPT_FILES: &[&str] = &[
-    "benches/src/machine/cpu.rs",          // paths in sysfs
+    "benches/src/machine/cpu.rs",             // paths in sysfs
     "benches/src/work_dir/abandoned_dirs.rs", // the benchmark's own directories
 ];
 

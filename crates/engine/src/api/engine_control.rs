@@ -121,12 +121,14 @@ impl EngineControl {
         let (done, response) = oneshot::channel();
         let committer = self.change_committer();
         let in_flight = self.changes_in_flight.begin(target);
-        self.joinable_creations.close();
-        self.catalog.submit(move |writer| {
-            let applied = committer.commit_and_apply(writer, in_flight, plan, complete);
-            let _ = done.send(
-                applied.and_then(|(response, failures)| first_failure(failures).map(|()| response)),
-            );
+        self.joinable_creations.close_and(|| {
+            self.catalog.submit(move |writer| {
+                let applied = committer.commit_and_apply(writer, in_flight, plan, complete);
+                let _ =
+                    done.send(applied.and_then(|(response, failures)| {
+                        first_failure(failures).map(|()| response)
+                    }));
+            })
         })?;
         Ok(response)
     }

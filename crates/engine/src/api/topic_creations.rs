@@ -48,9 +48,11 @@ type Creations = VecDeque<Box<dyn Creation>>;
 pub(crate) struct JoinableCreations(Mutex<Arc<Mutex<Creations>>>);
 
 impl JoinableCreations {
-    /// Keeps later creations from overtaking a change that is about to be queued.
-    pub(super) fn close(&self) {
-        *lock(&self.0) = Arc::default();
+    /// Runs `submit`, which queues another change, so that no later creation overtakes that.
+    pub(super) fn close_and<T>(&self, submit: impl FnOnce() -> T) -> T {
+        let mut joinable = lock(&self.0);
+        *joinable = Arc::default();
+        submit()
     }
 }
 

@@ -82,7 +82,9 @@ impl Error {
             }),
             AppendError::Storage(Poisoned(_)),
             Poisoned(_),
-            internal::RunError::Closed | internal::RunError::Panicked | internal::RunError::NeedsGlommio,
+            internal::RunError::Closed
+                | internal::RunError::Panicked
+                | internal::RunError::NeedsGlommio,
         )
     }
 }

@@ -21,11 +21,13 @@ impl Topic {
     /// - [`append_at`](Topic::append_at) from `offset` on fails on other handles than this one and its
     ///   clones, until they have read the log or its offsets again.
     ///
-    /// The partition's other requests wait meanwhile, for about a dozen synced writes.
+    /// The partition's other requests wait meanwhile, for about a dozen synced writes. A running backup
+    /// starts again.
     ///
     /// # Errors
     /// `NotStored` unless `offset` is within [`offsets`](Topic::offsets) or is their end, and `HasCopies` if
-    /// a bucket or a replica could bring the messages back. After an I/O error it may have taken effect,
+    /// a bucket or a replica could bring the messages back. `BackupRunning`, which is retryable, can
+    /// occur while a backup starts. After an I/O error it may have taken effect,
     /// so repeat it. The appends that this handle has in flight after a failed truncation fail too.
     pub fn truncate(&self, offset: u64) -> Pending<()> {
         self.set_end(NewEnd::Truncate(offset))

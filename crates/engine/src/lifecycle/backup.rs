@@ -163,8 +163,8 @@ pub enum BackupError {
     /// A replica has deleted or reopened a partition in order to rejoin its cluster, or has
     /// truncated or repaired one during each attempt.
     #[error(
-        "replication has changed this node's partitions during the backup; back up another node, or \
-         this one once it is ready"
+        "a truncation or replication has changed a partition during each attempt of the backup; repeat \
+         it, or in a cluster back up another node"
     )]
     Overtaken,
 }

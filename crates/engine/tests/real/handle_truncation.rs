@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use corelog::backup::BackupOptions;
-use corelog::internal::storage::{AppendError as Refusal, LogError};
-use corelog::internal::ControlError;
 use corelog::error::AppendError;
+use corelog::internal::ControlError;
+use corelog::internal::storage::{AppendError as Refusal, LogError};
 use corelog::{Engine, EngineBuilder, Pending, Topic};
 
 use crate::journal_support::{copy_as_crash_image, journaled_builder};
@@ -63,11 +63,18 @@ fn a_replay_does_not_revive_truncated_messages() {
     ["a", "b", "c", "d"].into_iter().for_each(|it| _ = log.append(it).wait().unwrap());
     log.truncate(1).wait().unwrap();
     let truncated = copy_as_crash_image(&engine.client(), &dir, "truncate_replay_cut");
+    let restored = copy_as_crash_image(&engine.client(), &dir, "truncate_replay_restored");
     log.append("x").wait().unwrap();
     let appended = copy_as_crash_image(&engine.client(), &dir, "truncate_replay_appended");
     let unmarked = copy_as_crash_image(&engine.client(), &dir, "truncate_replay_unmarked");
     fs::write(partition_dir(&unmarked, PARTITION).join("manifest"), [0xEE; 8192]).unwrap();
-    assert_eq!(contents_after_open(&truncated), "0a");
+    // The manifest of a later backup is restored beside the journal of the original.
+    log.truncate(1).wait().unwrap();
+    let backup = fresh_dir("truncate_replay_backup");
+    engine.backup(&backup).wait().unwrap();
+    let manifests = [&backup, &restored].map(|dir| partition_dir(dir, PARTITION).join("manifest"));
+    fs::copy(&manifests[0], &manifests[1]).unwrap();
+    assert_eq!([&truncated, &restored].map(|it| contents_after_open(it)), ["0a"; 2]);
     assert_eq!([&appended, &unmarked].map(|it| contents_after_open(it)), ["0a 1x"; 2]);
 }
 

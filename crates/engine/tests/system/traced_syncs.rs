@@ -23,6 +23,7 @@ const KERNEL_TRACEPOINTS: [&str; 4] = [
     "ext4/ext4_sync_file_exit",
 ];
 const SMALL_APPEND_COUNT: usize = 100;
+const COMMIT_COUNT: usize = 6;
 
 #[derive(Debug)]
 enum TracedCall {
@@ -111,11 +112,11 @@ impl Drop for KernelTrace {
     }
 }
 
-/// Panics if an acknowledgement relied on `O_DSYNC` for new blocks. Returns the number of
-/// acknowledgements that needed no fdatasync.
-fn verify_and_count_dsync_only_acks(calls: &[TracedCall], runtime: Runtime) -> usize {
+/// Panics if an acknowledgement relied on `O_DSYNC` for new blocks. Returns for each
+/// acknowledgement whether it needed no fdatasync.
+fn verify_and_find_dsync_only_acks(calls: &[TracedCall], runtime: Runtime) -> Vec<bool> {
     let (mut unsynced, mut synced) = (HashSet::new(), HashSet::new());
-    let (mut has_overwritten, mut has_synced, mut fast) = (false, false, 0);
+    let (mut has_overwritten, mut has_synced, mut fast) = (false, false, Vec::new());
     for (index, call) in calls.iter().enumerate() {
         let recent = &calls[index.saturating_sub(8)..=index];
         match call {
@@ -138,7 +139,7 @@ fn verify_and_count_dsync_only_acks(calls: &[TracedCall], runtime: Runtime) -> u
             TracedCall::SyncCausedByDsync => {}
             TracedCall::DurableAckMarker => {
                 assert!(has_overwritten || has_synced, "no fdatasync: {recent:?}");
-                fast += usize::from(!has_synced);
+                fast.push(!has_synced);
                 (has_overwritten, has_synced) = (false, false);
             }
         }
@@ -167,13 +168,19 @@ fn assert_dsync_only_for_overwrites(runtime: Runtime) {
             client.append(PARTITION, tagged_batch(1, 1, len), Ack::Durable).wait().unwrap();
             trace.write_control_file("trace_marker", "appended");
         }
-        for offset in 0..3 {
+        for offset in 0..COMMIT_COUNT as u64 {
             let consumer = ConsumerKey::numbered(1);
             client.store_offset(PARTITION, consumer, offset, Ack::Durable).wait().unwrap();
             trace.write_control_file("trace_marker", "stored");
         }
         engine.close_blocking().unwrap();
-        let fast = verify_and_count_dsync_only_acks(&trace.take_calls(), runtime);
+        let acks = verify_and_find_dsync_only_acks(&trace.take_calls(), runtime);
+        let (appends, commits) = acks.split_at(acks.len() - COMMIT_COUNT);
+        if let Some(method) = method {
+            // The first commit creates the file, and the next two sync its slots through one handle.
+            assert_eq!(commits[3..], [method != SyncMethod::WriteThenSync; COMMIT_COUNT - 3]);
+        }
+        let fast = appends.iter().filter(|is_fast| **is_fast).count();
         if !journal {
             assert_eq!(fast, 0, "a write to a segment is always followed by an fdatasync");
         } else if matches!(method, Some(SyncMethod::Dsync | SyncMethod::Thread)) {

@@ -19,6 +19,7 @@ use crate::transport::reply::ReplySender;
 
 /// A request to a shard. Batch bytes are passed by reference, so no variant exceeds a few cache
 /// lines.
+#[expect(clippy::large_enum_variant, reason = "an append must not allocate")]
 pub(crate) enum Request {
     /// An operation on a partition. The `u64` is the deletion epoch (the number of partition
     /// deletions so far) at the time when the caller chose the partition id. The shard refuses the
@@ -86,6 +87,21 @@ pub(crate) enum LogChange {
     /// The caller's watch does not see the change, and its run of appends ends if the change fails.
     SetEnd(NewEnd, Option<(TruncationWatch, Run)>),
     ExtendOffsetRange(std::ops::Range<u64>),
+}
+
+impl LogChange {
+    /// The run of the appends that rely on this change.
+    pub(crate) fn run(&self) -> Option<Run> {
+        match self {
+            LogChange::SetEnd(_, Some((_, run))) => Some(run.clone()),
+            _ => None,
+        }
+    }
+}
+
+/// Call this for every [`LogChange`] that fails, before the partition gets another request.
+pub(crate) fn fail_later_appends(run: Option<Run>) {
+    run.inspect(|run| run.fail(&corelog_storage::AppendError::TruncationFailed));
 }
 
 /// The kind of reader that issued a poll.
@@ -308,8 +324,13 @@ impl PartitionOp {
             | PartitionOp::StoreStartOffset { reply, .. }
             | PartitionOp::SetVisibleEndOffset { reply, .. }
             | PartitionOp::BoundsAfterAppends { reply }
-            | PartitionOp::ApplyLogChange { reply, .. }
             | PartitionOp::SetRepairSource { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::ApplyLogChange { change, reply } => {
+                if !matches!(why, Unavailable::Busy) {
+                    fail_later_appends(change.run());
+                }
+                reply.send(Err(why.into()));
+            }
             PartitionOp::Snapshot { reply } => reply.send(Err(why.into())),
             PartitionOp::ListLostRanges { reply, .. } => reply.send(Err(why.into())),
             PartitionOp::Scrub { reply, .. } => reply.send(Err(why.into())),

@@ -13,7 +13,7 @@ use crate::panics::catch_panic_async;
 use crate::placement::PartitionId;
 use crate::transport::records::Lend;
 use crate::transport::reply::ReplySender;
-use crate::transport::request::LogChange;
+use crate::transport::request::{LogChange, fail_later_appends};
 use crate::worker::lifecycle::{OpenCause, OpenResult};
 use crate::worker::partitions::OpenPartition;
 use crate::worker::shard::{DiskBytesOf, ShardState};
@@ -26,19 +26,17 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         change: LogChange,
         reply: ReplySender<LogBounds, ControlError>,
     ) {
-        let run = match &change {
-            LogChange::SetEnd(_, Some((_, run))) => Some(run.clone()),
-            _ => None,
-        };
+        let run = change.run();
         let paused = self.partitions.borrow_mut().pause(id);
         if let Err(error) = paused {
+            fail_later_appends(run);
             return reply.send(Err(error));
         }
         let state = Rc::clone(self);
         self.spawn(async move {
             let done = catch_panic_async(state.apply_change_and_reopen(id, &old, change)).await;
-            if let Some(run) = run.filter(|_| !matches!(done, Ok(Ok(None | Some(Ok(_)))))) {
-                run.fail(&corelog_storage::AppendError::TruncationFailed);
+            if !matches!(done, Ok(Ok(None | Some(Ok(_))))) {
+                fail_later_appends(run);
             }
             match done.unwrap_or_else(|message| Ok(Some(Err(FailureReason::Panicked(message))))) {
                 Ok(Some(successor)) => {

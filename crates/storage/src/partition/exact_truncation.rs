@@ -38,10 +38,11 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
     pub async fn plan_new_end(&self, new_end: NewEnd) -> Result<Option<CutPlan>, LogError> {
         let inner = &self.inner;
         let has_repair_source = inner.repairer.get().is_some_and(|it| it.source.borrow().is_some());
-        if inner.shared.has_replicas() || inner.view.remote.is_some() || has_repair_source {
+        let has_bucket = inner.view.remote.is_some() || inner.files.had_bucket;
+        if inner.shared.has_replicas() || has_bucket || has_repair_source {
             return Err(LogError::HasCopies);
         }
-        let (files_in_place, _repair_suspension) = self.quiesce_and_suspend_repairs().await?;
+        let (files_in_place, _suspension) = self.quiesce().await?;
         let start = self.visible_watermarks().start();
         let end = self.watermarks().appended();
         let timestamp = inner.appender.borrow().highest_used_timestamp();
@@ -64,7 +65,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         let record = Truncation { timestamp, pending: Some(pending) };
         let truncation = RecordedTruncation { end: mark, keeps_messages, record };
         let plan = ClosedLogChange::RecordTruncation(truncation);
-        Ok(Some(CutPlan { plan, files_in_place, _repair_suspension }))
+        Ok(Some(CutPlan { plan, files_in_place, _suspension }))
     }
 }
 

@@ -283,10 +283,10 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
             has_object_store: shared.tier().is_some(),
             is_replica: shared.has_replicas(),
         });
-        let was_truncated = initial.opened.manifest.bounds().truncation.timestamp > 0;
         let inner = Self::build_inner(shared, location, config, initial, consumers);
         inner.files.awaits_consumer_offset_restore.set(restore == RestoreAction::AwaitRestore);
         let is_poisoned = inner.appender.borrow().fault().is_some();
+        let was_truncated = inner.files.truncation.timestamp > 0;
         match startup_offsets::store_action(readiness, is_poisoned, was_truncated) {
             StoreAction::Soon => inner.store_offsets_soon(),
             StoreAction::Now => {
@@ -329,6 +329,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
             visible_start_offset: visible_start,
             local_start_offset: local_start,
             foreign_timestamps_end_offset: adopted_end,
+            truncation,
             ..
         } = opened.manifest.bounds();
         // A manifest that was rebuilt from the local files starts at the first of them, although
@@ -338,6 +339,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
             && opened.manifest.bounds().may_have_inferred_start();
         let start = if is_start_unknown { 0 } else { start };
         let published = opened.dir_metadata.bucket_manifest_copy.as_ref();
+        let had_bucket = published.is_some();
         let visible_start = visible_start.max(published.map_or(0, |it| it.visible_start));
         let (location, config) = (Rc::new(location), shared.intern_config(config));
         let instance = shared.register_partition_instance();
@@ -352,7 +354,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         )
         .with_timestamp_floor(shared.last_timestamp_us(&location).max(timestamp_floor_us))
         .with_durable_mark(opened.unsynced_from.unwrap_or(opened.end));
-        appender.raise_last_timestamp(opened.manifest.bounds().truncation.timestamp);
+        appender.raise_last_timestamp(truncation.timestamp);
         journal_link.iter().for_each(|journal_link| journal_link.attach_to_appender(&mut appender));
         let backlog = journal_link.as_ref().map(|journal_link| Rc::clone(&journal_link.backlog));
         let appender = Rc::new(RefCell::new(appender));
@@ -404,6 +406,8 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
                 ),
                 accepted_losses: AcceptedLosses::new(opened.dir_metadata.accepted_losses),
                 history_forks: RefCell::new(opened.dir_metadata.forks),
+                truncation,
+                had_bucket,
                 awaits_consumer_offset_restore: Cell::new(false),
                 is_trimmable_despite_fault: Cell::new(false),
                 snapshot_pin: RefCell::default(),

@@ -4,6 +4,7 @@
 
 use std::cell::Cell;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_io::task::boxed;
@@ -36,6 +37,8 @@ const BLOCKED_RETENTION_REPORT_INTERVAL_US: u64 = 600_000_000;
 /// What held up the last retention pass, and when a blocking consumer was last reported.
 #[derive(Default)]
 pub(super) struct RetentionBlocker {
+    /// Nothing is deleted while a clone exists, because a truncation relies on the log's start.
+    pub(super) suspension: Arc<()>,
     pub(super) blocking_consumer: Cell<Option<RetentionHold>>,
     last_reported_consumer_and_time_us: Cell<Option<(ConsumerKey, u64)>>,
     wait: Cell<Option<RetentionWait>>,
@@ -378,7 +381,10 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         due: &[SealedSegment],
         reason: DeletionReason,
     ) -> Result<Trimmed, TrimError> {
-        let Some(last) = due.last() else { return Ok(self.empty_trim_result()) };
+        let is_suspended = Arc::strong_count(&self.inner.retention_blocker.suspension) > 1;
+        let Some(last) = due.last().filter(|_| !is_suspended) else {
+            return Ok(self.empty_trim_result());
+        };
         let deleted = self.watermarks().start()..last.end_offset;
         let trimmed = self.begin_trim(last.end_offset, reason).await?;
         (!reason.keeps_unconsumed() && trimmed.segments > 0)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, PublishedManifest, RemoteManifest};
 use corelog_format::{
     ConsumerKind, Manifest, Mark, OffsetEntry, OffsetTable, PartitionManifest, SegmentNote,
-    TieredManifest, gap_file_name, segment_file_name,
+    TieredManifest, Truncation, gap_file_name, segment_file_name,
 };
 use corelog_io::sort::VecMap;
 use corelog_io::task::boxed;
@@ -44,6 +44,7 @@ pub struct Snapshot {
     consumer_offsets: Vec<OffsetEntry>,
     accepted_lost_offset_ranges: Vec<Range<u64>>,
     history_forks: Vec<Fork>,
+    truncation: Truncation,
     damaged_segment_base_offsets: BTreeSet<u64>,
     /// The offsets that neither a file nor an evicted segment's object holds, including accepted
     /// losses.
@@ -85,6 +86,7 @@ impl Snapshot {
             damaged_segment_base_offsets: BTreeSet::new(),
             missing_offset_ranges: Vec::new(),
             history_forks: vec![Fork { offset: end, epoch: last_timestamp.saturating_add(1) }],
+            truncation: Truncation::default(),
             is_independent_of_bucket: false,
             pin: Arc::default(),
         };
@@ -238,7 +240,9 @@ impl Snapshot {
         let slots = [1, 2].map(|sequence| {
             let local = Manifest { sequence, mark, ..self.manifest };
             let tiered = TieredManifest { local, log_start: self.log_start };
-            PartitionManifest::new(tiered, visible_start).encode()
+            let mut manifest = PartitionManifest::new(tiered, visible_start);
+            manifest.truncation = self.truncation;
+            manifest.encode()
         });
         let mut files = vec![(MANIFEST_FILE.to_owned(), slots.concat())];
         let remote = self.bucket_manifest.iter().filter(|remote| !remote.segments.is_empty());
@@ -366,6 +370,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
                 consumer_offsets: offsets,
                 accepted_lost_offset_ranges: gaps.collect(),
                 history_forks: inner.files.history_forks(),
+                truncation: inner.files.truncation,
                 damaged_segment_base_offsets: inner
                     .repairer
                     .get()

@@ -40,9 +40,11 @@ pub enum Cut {
 pub struct CutPlan {
     pub(super) plan: ClosedLogChange,
     pub(super) files_in_place: FilesInPlace,
-    /// Keeps repairs from replacing a file while the plan exists.
-    pub(super) _repair_suspension: Arc<()>,
+    pub(super) _suspension: Suspension,
 }
+
+/// Keeps repairs from replacing a file, and retention from deleting one, while a plan exists.
+type Suspension = [Arc<()>; 2];
 
 impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Waits for earlier appends and trims to finish, then validates the truncation or reset `cut`
@@ -52,7 +54,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// # Errors
     /// See [`LogError`].
     pub async fn plan_cut(&self, cut: Cut) -> Result<CutPlan, LogError> {
-        let (files_in_place, _repair_guard) = self.quiesce_and_suspend_repairs().await?;
+        let (files_in_place, _suspension) = self.quiesce().await?;
         let (Cut::Truncate(offset) | Cut::Reset(offset)) = cut;
         let last = self.inner.appender.borrow().appended_end();
         let (start, end) = (self.watermarks().start(), last.next_offset);
@@ -78,7 +80,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
             }
             Cut::Truncate(_) => return Err(LogError::OutOfRange { offset, start, end }),
         };
-        Ok(CutPlan { plan, files_in_place, _repair_suspension: _repair_guard })
+        Ok(CutPlan { plan, files_in_place, _suspension })
     }
 
     /// Like [`Partition::plan_cut`], but plans to lower a replica's start to `offsets.start` and
@@ -106,29 +108,28 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         if start <= offsets.start && offsets.end <= self.watermarks().appended() {
             return Ok(None);
         }
-        let (files_in_place, _repair_guard) = self.quiesce_and_suspend_repairs().await?;
+        let (files_in_place, _suspension) = self.quiesce().await?;
         let plan = ClosedLogChange::ExtendToCoverOffsets(
             self.inner.appender.borrow().appended_end(),
             offsets,
         );
-        Ok(Some(CutPlan { plan, files_in_place, _repair_suspension: _repair_guard }))
+        Ok(Some(CutPlan { plan, files_in_place, _suspension }))
     }
 
-    /// Waits until the segment files hold every batch and no longer change. Returns a guard that
-    /// keeps repairs suspended.
-    pub(super) async fn quiesce_and_suspend_repairs(
-        &self,
-    ) -> Result<(FilesInPlace, Arc<()>), LogError> {
+    /// Waits until the segment files hold every batch and no longer change. They stay so while
+    /// the result is held.
+    pub(super) async fn quiesce(&self) -> Result<(FilesInPlace, Suspension), LogError> {
         self.flush(Ack::Written).await?;
         if self.inner.journal_link.is_some() {
             super::drain::drain(&self.inner).await?;
         }
+        let retention_guard = Arc::clone(&self.inner.retention_blocker.suspension);
         self.inner.running_trims.wait_until_idle().await;
-        let repair_guard = self.inner.repairer().suspend().await;
+        let guards = [retention_guard, self.inner.repairer().suspend().await];
         let in_place = self.inner.prove_files_in_place().await;
         let in_place = in_place.map_err(|_| AppendError::OutOfService(Condition::FilesRemoved))?;
         let may_change = self.inner.files.snapshot_pin.borrow().are_all_revocable();
-        may_change.then_some((in_place, repair_guard)).ok_or(LogError::BackupRunning)
+        may_change.then_some((in_place, guards)).ok_or(LogError::BackupRunning)
     }
 
     /// Closes this partition, carries out `plan` durably and returns the partition that replaces it.

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::ops::{Deref, Range};
 use std::rc::{Rc, Weak};
 
+use corelog_format::Truncation;
 use corelog_format::tier::{Fork, RemoteSegment};
 use corelog_io::task::boxed;
 use corelog_io::{IoError, Platform, Spawn};
@@ -44,6 +45,11 @@ pub(super) struct LogFiles<P: Platform> {
     pub(super) checkpoints: CheckpointState,
     pub(super) accepted_losses: AcceptedLosses,
     pub(super) history_forks: RefCell<Vec<Fork>>,
+    /// The manifest's record of the last truncation.
+    pub(super) truncation: Truncation,
+    /// Whether the directory had a copy of a bucket's manifest when it was opened. It keeps that
+    /// after tiering is turned off.
+    pub(super) had_bucket: bool,
     /// The consumer offsets are lost, and have yet to be restored from the bucket.
     pub(super) awaits_consumer_offset_restore: Cell<bool>,
     /// The partition was opened read-only for lack of space alone, so a trim may free some.
