@@ -65,7 +65,8 @@ const ALLOWED_USERS_OF_HEAVY_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("metrics", &["corelog", "corelog-broker"]),
     ("nix", &["corelog-bench", "corelog-peers"]),
     ("object_store", &["corelog-tier"]),
-    ("openraft", &["corelog-cluster"]),
+    // `corelog` uses it only in the example `raft_log.rs`.
+    ("openraft", &["corelog", "corelog-cluster"]),
     ("pin-project-lite", &["corelog-runtime", "corelog-io", "corelog-shard"]),
     ("redb", &["corelog", "corelog-broker", "corelog-dump"]),
     ("regex", &["corelog-dump"]),

@@ -2,7 +2,9 @@
 //! between them share its commits, and their partitions are opened concurrently.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+use corelog_io::counted::Mutex;
 
 use crate::api::changes_in_flight::ChangeTarget;
 use crate::api::engine_control::{ChangeCommitter, EngineControl, first_failure};
