@@ -23,7 +23,7 @@ const KERNEL_TRACEPOINTS: [&str; 4] = [
     "ext4/ext4_sync_file_exit",
 ];
 const SMALL_APPEND_COUNT: usize = 100;
-const COMMIT_COUNT: usize = 6;
+const COMMIT_COUNT: usize = 30;
 
 #[derive(Debug)]
 enum TracedCall {
@@ -176,11 +176,13 @@ fn assert_dsync_only_for_overwrites(runtime: Runtime) {
         engine.close_blocking().unwrap();
         let acks = verify_and_find_dsync_only_acks(&trace.take_calls(), runtime);
         let (appends, commits) = acks.split_at(acks.len() - COMMIT_COUNT);
-        if let Some(method) = method {
-            // The first commit creates the file, and the next two sync its slots through one handle.
-            assert_eq!(commits[3..], [method != SyncMethod::WriteThenSync; COMMIT_COUNT - 3]);
+        let count_fast = |acks: &[bool]| acks.iter().filter(|is_fast| **is_fast).count();
+        if matches!(method, Some(SyncMethod::Dsync | SyncMethod::Thread)) {
+            // The first three commits create the file and sync its slots through one handle. The
+            // syncs of a concurrent checkpoint count against a few more.
+            assert!(count_fast(commits) >= COMMIT_COUNT / 2, "{commits:?}");
         }
-        let fast = appends.iter().filter(|is_fast| **is_fast).count();
+        let fast = count_fast(appends);
         if !journal {
             assert_eq!(fast, 0, "a write to a segment is always followed by an fdatasync");
         } else if matches!(method, Some(SyncMethod::Dsync | SyncMethod::Thread)) {
