@@ -29,8 +29,6 @@ use crate::observe::EventLogger;
 /// The maximum number of partitions being opened at a time, across all shards. Each shard also has
 /// its own limit.
 const OPENS_IN_FLIGHT_MAX: usize = 512;
-/// The directories of a partition's path that belong to its topic: `{topic}/partitions/{partition}`.
-const TOPIC_DIR_LEVELS: usize = 3;
 /// How long to wait for a segment's lock. A killed process holds its locks until the kernel has
 /// completed its last writes, which may be after the process has exited.
 pub(super) const SEGMENT_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -82,9 +80,6 @@ struct OpenerState {
     /// The consumer groups that have offsets stored in a partition, but were created after this
     /// copy of the catalog was written.
     groups_missing_from_catalog: BTreeSet<GroupId>,
-    /// The streams in which a partition's directory was created, with no deletion or failure since.
-    /// The directories above their topics are durable, and cannot be removed as empty.
-    streams_with_durable_dirs: HashSet<u32>,
     /// When the object store last timed out. For `OBJECT_STORE_TIMEOUT` afterwards, partitions are
     /// opened without querying the store.
     object_store_timed_out_at: Option<Instant>,
@@ -188,15 +183,8 @@ impl PartitionOpener {
         // A topic that has merely lost its only directory so far still creates its other ones.
         let bare = self.bare_mount_points(model).above(&dir, model, &[]);
         let must_exist = was_created || bare.is_some_and(|bare| Some(bare) != dir.parent());
-        let root = if must_exist {
-            &dir
-        } else if self.state().streams_with_durable_dirs.contains(&entry.id.stream) {
-            dir.ancestors().nth(TOPIC_DIR_LEVELS).expect("it is in a topic's directory")
-        } else {
-            self.dir.root()
-        };
         let location = Location {
-            root: root.to_owned(),
+            root: if must_exist { dir.clone() } else { self.dir.root().to_owned() },
             dir,
             partition_id: entry.id.partition,
             incarnation: entry.incarnation,
@@ -294,14 +282,6 @@ impl PartitionOpener {
             result = cleared
                 .map_err(|error| open_failure_from_io_error(id, error))
                 .and_then(|()| wait_retrying_while_busy(begin(), begin));
-        }
-        match &result {
-            Ok(report) if !report.created => {}
-            // A directory that had to exist was opened without syncing those above it.
-            Ok(report) if !report.read_only && !was_created => {
-                self.state().streams_with_durable_dirs.insert(id.stream);
-            }
-            _ => _ = self.state().streams_with_durable_dirs.remove(&id.stream),
         }
         if let Ok(report) = &mut result {
             let dir = self.dir.partition_dir(id);
@@ -406,7 +386,6 @@ impl PartitionOpener {
     pub(crate) fn forget_incarnations(&self, incarnations: impl IntoIterator<Item = u64>) {
         let mut state = self.state();
         for incarnation in incarnations {
-            state.streams_with_durable_dirs.clear();
             state.live_incarnations.remove(&incarnation);
             state.incarnations_awaiting_directory.remove(&incarnation);
         }
