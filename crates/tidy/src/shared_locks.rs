@@ -11,6 +11,7 @@ const PATHS_ALLOWED_UNCOUNTED_LOCKS: &[&str] = &[
     // Each lock belongs to one shard, partition, client or thread.
     "storage/src/batch.rs",
     "shard/src/transport/",
+    "runtime/src/executor/starting_shard.rs",
     "runtime/src/glommio/watchdog.rs",
     "runtime/src/ring/io_threads.rs",
     "engine/src/api/overflow_queue.rs",

@@ -4,7 +4,7 @@
 //! machine down further. Only a hung thread is replaced: before Linux 6.0, glommio may never run
 //! its first task (see `glommio/interrupt.rs`).
 
-use std::sync::{Arc, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,6 @@ use super::lifecycle::{self, ShardSetup, StartupResult};
 use super::threads::{ShardExit, ShardMain, ShardProperties};
 use crate::fs::fileops::panic_text;
 use crate::start_error::StartError;
-use corelog_io::counted::Mutex;
 
 /// How long a thread may hang before it is replaced. Each replacement gets twice as long.
 const HANG_TIMEOUT: Duration = Duration::from_secs(1);
