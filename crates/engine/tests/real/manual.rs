@@ -80,6 +80,34 @@ mod pipelined_appends_example {
     pub(super) const MAIN: fn() -> corelog::Result<()> = main;
 }
 
+#[rustfmt::skip]
+mod resume_example {
+    use corelog::error::{PollError, TailError, storage::PollError::Corrupt};
+
+    fn resume_offset(error: &corelog::Error) -> Option<u64> {
+        match error.downcast_ref()? {
+            TailError::Overtaken { missed, .. } => Some(missed.end),
+            TailError::Truncated { end, .. } => Some(*end),
+            TailError::Poll(PollError::Storage(Corrupt { resume_offset, .. })) => *resume_offset,
+            _ => None,
+        }
+    }
+
+    fn main() -> corelog::Result<()> {
+        let engine = corelog::Engine::open("log")?;
+        let events = engine.topic("shop", "events")?;
+        events.append_all(["add", "remove"]).wait()?;
+        let reader = events.read(2..).follow();
+        events.truncate(1).wait()?;
+        for error in reader.filter_map(Result::err) {
+            println!("resume at {:?}", resume_offset(&error));
+        }
+        Ok(())
+    }
+
+    pub(super) const MAIN: fn() -> corelog::Result<()> = main;
+}
+
 #[test]
 fn every_rust_code_block_in_the_docs_has_a_compiled_copy_in_this_file() {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -97,7 +125,7 @@ fn every_rust_code_block_in_the_docs_has_a_compiled_copy_in_this_file() {
             blocks += 1;
         }
     }
-    assert_eq!(blocks, 4);
+    assert_eq!(blocks, 5);
 }
 
 #[test]
@@ -108,6 +136,7 @@ fn doc_examples_print_the_expected_output_on_new_and_existing_data() {
             readme_example::MAIN,
             job_queue_example::MAIN,
             exactly_once_example::MAIN,
+            resume_example::MAIN,
             pipelined_appends_example::MAIN,
         ]
         .iter()
@@ -116,8 +145,8 @@ fn doc_examples_print_the_expected_output_on_new_and_existing_data() {
     let dir = fresh_dir("manual");
     fs::create_dir_all(&dir).unwrap();
     for expected in [
-        "hello\njob 0: pack\njob 1: ship\nrent has offset 0\nwater has offset 1\nthe last batch has offset 3000\n",
-        "hello\nhello\njob 2: pack\njob 3: ship\nrent was stored before\nwater was stored before\nthe last batch has offset 7000\n",
+        "hello\njob 0: pack\njob 1: ship\nrent has offset 0\nwater has offset 1\nresume at Some(1)\nthe last batch has offset 3000\n",
+        "hello\nhello\njob 2: pack\njob 3: ship\nrent was stored before\nwater was stored before\nresume at Some(1)\nthe last batch has offset 7000\n",
     ] {
         let output = child_test_command(
             "manual::doc_examples_print_the_expected_output_on_new_and_existing_data",

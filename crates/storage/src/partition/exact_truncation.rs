@@ -13,9 +13,10 @@ use super::Partition;
 use super::files::LogFiles;
 use super::truncation::{CutPlan, OFFSET_MAX};
 use crate::batch::AppendResponder;
+use crate::condition::Condition;
 use crate::dir::manifest::empty_segment_mark;
 use crate::dir::{FileContent, read_range_double_checked};
-use crate::error::LogError;
+use crate::error::{AppendError, LogError};
 use crate::recover::plan::closed_log_change::ClosedLogChange;
 use crate::recover::plan::recorded_truncation::RecordedTruncation;
 
@@ -41,6 +42,10 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         let has_bucket = inner.view.remote.is_some() || inner.files.had_bucket;
         if inner.shared.has_replicas() || has_bucket || has_repair_source {
             return Err(LogError::HasCopies);
+        }
+        // The consumer offsets may still have to be lowered for an earlier truncation.
+        if inner.view.status.has_condition(Condition::OffsetsUnread) {
+            return Err(AppendError::OutOfService(Condition::OffsetsUnread).into());
         }
         let (files_in_place, _suspension) = self.quiesce().await?;
         let start = self.visible_watermarks().start();

@@ -4,9 +4,12 @@
 //! Recovery makes the files match before it looks at them, so the same steps run with and without
 //! a crash, and each can be repeated. Nothing is appended until both slots say that they are done.
 
-use corelog_format::names::KEPT_MESSAGES_FILE;
+use std::collections::BTreeSet;
+
+use corelog_format::names::{KEPT_MESSAGES_FILE, MARKER_TEMPORARY_SUFFIX};
 use corelog_format::{
-    Mark, PendingTruncation, SegmentNote, Truncation, gap_file_name, segment_file_name,
+    Mark, PendingTruncation, SegmentNote, Truncation, gap_file_name, parse_file_name,
+    segment_file_name,
 };
 
 use crate::canary::{self, Canary};
@@ -51,8 +54,7 @@ pub(in crate::recover) fn plan_completion(survey: &DirSurvey) -> Option<Vec<Reco
     steps.extend(gaps.map(gap_file_name).map(RecoveryStep::Remove));
     let damage = records.damage_marker_offsets.range(end.next_offset..);
     steps.extend(damage.map(|it| RecoveryStep::Remove(SegmentNote::Damaged.file_name(*it))));
-    let deleted = segments.clone().rev().take_while(|segment| *segment >= end.next_offset);
-    steps.extend(deleted.map(RecoveryStep::RemoveSegment));
+    steps.extend(removal_steps(survey, end.next_offset));
 
     let mut has_last_segment = segments.clone().any(|segment| segment == end.segment);
     let mut must_replace_by_copy = survey.has_copy_intent_file;
@@ -84,4 +86,24 @@ pub(in crate::recover) fn plan_completion(survey: &DirSurvey) -> Option<Vec<Reco
             .map(|name| RecoveryStep::Remove(name.to_owned())),
     );
     Some(steps)
+}
+
+/// Removes the segments from `first` on. After a failed sync, a file that looks removed can return in
+/// a power cut. A marker therefore names each until its removal is durable, and makes a later attempt
+/// create and remove it again.
+fn removal_steps(survey: &DirSurvey, first: u64) -> impl Iterator<Item = RecoveryStep> {
+    let marked = survey
+        .temporary_files
+        .iter()
+        .filter_map(|name| Some(parse_file_name(name.strip_suffix(MARKER_TEMPORARY_SUFFIX)?)?.0));
+    let segments = BTreeSet::from_iter(survey.segment_first_offsets.iter().copied().chain(marked));
+    segments.into_iter().rev().take_while(move |segment| *segment >= first).flat_map(|segment| {
+        let marker = segment_file_name(segment) + MARKER_TEMPORARY_SUFFIX;
+        [
+            RecoveryStep::CreateEmptyFile(marker.clone()),
+            RecoveryStep::CreateEmptyFile(segment_file_name(segment)),
+            RecoveryStep::RemoveSegment(segment),
+            RecoveryStep::Remove(marker),
+        ]
+    })
 }

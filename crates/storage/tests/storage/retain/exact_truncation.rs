@@ -1,7 +1,8 @@
-//! What keeps an exact truncation from being planned, and what its plan holds back.
+//! The rare cases of an exact truncation. The simulator has its crashes.
 
 use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
-use corelog_io::sim::Sim;
+use corelog_io::IoOp;
+use corelog_io::sim::{Fault, Sim, errno};
 use corelog_storage::{Ack, LogError, NewEnd, Retention};
 
 use crate::common::*;
@@ -33,5 +34,43 @@ fn a_log_that_was_once_tiered_is_not_truncated() {
         let log = open(sim.platform(), small_segment_config()).await;
         let planned = log.plan_new_end(NewEnd::Truncate(1)).await;
         assert!(matches!(planned, Err(LogError::HasCopies)), "{planned:?}");
+    });
+}
+
+#[test]
+fn a_segment_whose_removal_was_not_synced_does_not_return() {
+    for (nth_sync, nth_open) in (1..4).flat_map(|sync| [(sync, 1), (sync, 2)]) {
+        let sim = Sim::new(nth_sync);
+        let end = sim.run(async {
+            let log = open(sim.platform(), small_segment_config()).await;
+            for tag in 0..3 {
+                append_and_flush(&log, &batch(tag, &[200_000; 3]), Ack::Durable).await;
+            }
+            let plan = log.plan_new_end(NewEnd::Truncate(3)).await.unwrap().unwrap();
+            let fail = || Fault::fail(errno::EIO);
+            sim.disk().inject(fail().of(IoOp::SyncDir).from_nth(nth_sync));
+            // The file cannot be created again as a reminder, as if the process had been killed.
+            sim.disk().inject(fail().of(IoOp::Open).on("06.log").from_nth(nth_open));
+            assert!(log.cut(plan).await.is_err());
+            sim.disk().lift_all();
+            open(sim.platform(), small_segment_config()).await.watermarks().appended()
+        });
+        sim.disk().power_cut(0);
+        assert_eq!(sim.disk().exists(log_file(6)), end == 9, "sync {nth_sync}, open {nth_open}");
+    }
+}
+
+#[test]
+fn a_log_whose_consumer_offsets_are_unknown_keeps_its_end() {
+    let sim = Sim::new(3);
+    sim.run(async {
+        let log = open(sim.platform(), small_segment_config()).await;
+        append_and_flush(&log, &batch(0, &[10; 3]), Ack::Durable).await;
+        log.store_offset(consumer(1), 2, Ack::Durable).await.unwrap();
+        let plan = log.plan_new_end(NewEnd::Truncate(1)).await.unwrap().unwrap();
+        sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Open).on("consumer_offsets"));
+        let (log, _) = log.cut(plan).await.unwrap();
+        let planned = log.plan_new_end(NewEnd::Restart(9)).await;
+        assert!(matches!(planned, Err(LogError::Unusable(_))), "{planned:?}");
     });
 }
