@@ -162,7 +162,10 @@ fn appends_in_steady_state_do_not_allocate_in_corelog_code() -> Result<(), Faile
     let mut wrong = Vec::new();
     for case in (0..).zip(&CASES) {
         let (topic, AppendCase { description, enforce_fsync, warm_up_appends, .. }) = case;
-        let config = TopicConfig { enforce_fsync: *enforce_fsync, ..TopicConfig::default() };
+        // A roll allocates, and so does refilling the cache after it. A young log would roll in every window.
+        let segment_bytes = 512 << 20;
+        let config =
+            TopicConfig { enforce_fsync: *enforce_fsync, segment_bytes, ..TopicConfig::default() };
         engine.topic(topic, config)?;
         append(&engine, &interrupt, case, *warm_up_appends, false)?;
         // Resolving backtraces takes seconds, so it follows the last window. After a pause the engine

@@ -66,14 +66,13 @@ fn a_panic_in_the_main_future_ends_its_shard_with_its_io_drained() {
 
 #[test]
 fn bytes_lent_to_another_thread_stay_intact_and_are_returned() {
-    let (send, receive) = mpsc::channel::<Bytes>();
-    let reader = thread::spawn(move || {
-        for (round, bytes) in (0..200).cycle().zip(receive) {
-            assert!(bytes == pattern_bytes(4 * BLOCK, round)[BLOCK..3 * BLOCK], "{round}");
-        }
-    });
     run_on_shard("lend", move |platform, dir| {
-        let send = send.clone();
+        let (send, receive) = mpsc::channel::<Bytes>();
+        let reader = thread::spawn(move || {
+            for (round, bytes) in (0..200).zip(receive) {
+                assert!(bytes == pattern_bytes(4 * BLOCK, round)[BLOCK..3 * BLOCK], "{round}");
+            }
+        });
         async move {
             let disk = platform.disk();
             let open_options = Open { create_new: true, ..Open::default() };
@@ -92,9 +91,10 @@ fn bytes_lent_to_another_thread_stay_intact_and_are_returned() {
                 send.send(lent).expect("the reader listens");
             }
             file.close().await.expect("close");
+            drop(send);
+            reader.join().expect("every byte was as it was written");
         }
     });
-    reader.join().expect("every byte was as it was written");
 }
 
 /// A lease holds all of the read budget. Another thread drops it without notifying the shard, and
