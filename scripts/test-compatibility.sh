@@ -21,6 +21,7 @@ release=3dbff9ce # 0.1.6
 # shellcheck disable=SC2016 # The backquotes are Markdown.
 breaks=(
   'manual: three_hosts|allow_plaintext|CORELOG_ALLOW_PLAINTEXT=true'
+  'manual: tiered_backup|exit status 0 from: unset CORELOG_TIER|add `--link --refer-to-bucket`'
   'interface: default of direct_io|direct_io|--direct-io required'
   'interface: corelog-broker --backup|--backup|Replace `--backup DEST` with `backup DEST`'
   'rust: tail|name_hash|ConsumerKey::numbered(id)'
