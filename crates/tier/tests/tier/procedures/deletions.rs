@@ -201,7 +201,7 @@ fn a_self_contained_backup_adopts_the_buckets_retention_on_take_over() {
     let fixture = fixture_with_backup();
     upload_all(&fixture, "old");
     run_without_bucket(&fixture, "old", |client| {
-        back_up_from_tier(&client, fixture.path("whole"), Some(&tier_with_users_file(&fixture)))
+        back_up_from_tier(client, fixture.path("whole"), Some(&tier_with_users_file(&fixture)))
             .wait()
             .unwrap();
     });

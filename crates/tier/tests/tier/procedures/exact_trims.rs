@@ -27,7 +27,7 @@ fn a_trim_inside_an_evicted_or_a_local_segment_holds_in_restores_and_backups() {
         let tier = tier_with_users_file(&fixture);
         run_with_bucket(&fixture, "old", |client| {
             client.delete_before(PARTITION, start).wait().unwrap();
-            back_up_from_tier(&client, fixture.path("copy"), Some(&tier)).wait().unwrap();
+            back_up_from_tier(client, fixture.path("copy"), Some(&tier)).wait().unwrap();
         });
         run_without_bucket(&fixture, "copy", |client| assert_log_is(client, start..6));
         upload_all(&fixture, "old");

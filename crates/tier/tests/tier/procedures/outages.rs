@@ -33,7 +33,7 @@ fn backups_restores_and_take_overs_retry_every_failed_store_request() {
     });
     run_without_bucket(&fixture, "old", |client| {
         let back_up =
-            |name, tier| back_up_from_tier(&client, fixture.path(name), Some(&tier)).wait();
+            |name, tier| back_up_from_tier(client, fixture.path(name), Some(&tier)).wait();
         back_up("whole", tier.clone()).unwrap();
         assert!(matches!(
             back_up("failed", tier.clone().retry_for(Duration::ZERO)),
@@ -64,7 +64,7 @@ fn backup_restore_take_over_and_hand_over_fail_fast_if_the_store_never_responds(
         );
         run_without_bucket(&fixture, "old", |client| {
             let result = back_up_from_tier(
-                &client,
+                client,
                 fixture.path(&format!("whole-{}", cause.len())),
                 Some(&tier),
             )
