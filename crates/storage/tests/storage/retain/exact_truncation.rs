@@ -16,8 +16,7 @@ fn retention_deletes_nothing_between_the_plan_and_the_truncation() {
             append_and_flush(&log, &batch(tag, &[200_000; 3]), Ack::Durable).await;
         }
         let plan = log.plan_new_end(NewEnd::Truncate(2)).await.unwrap().unwrap();
-        let mut rule = Retention::default();
-        rule.sealed_bytes = Some(1);
+        let rule = Retention { sealed_bytes: Some(1), ..Retention::default() };
         assert_eq!(log.retain(rule).await.unwrap().segments, 0);
         assert_visible_offsets(&log.cut(plan).await.unwrap().0, 0..2).await;
     });
