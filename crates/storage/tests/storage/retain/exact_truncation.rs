@@ -38,8 +38,9 @@ fn a_log_that_was_once_tiered_is_not_truncated() {
 
 #[test]
 fn a_segment_whose_removal_was_not_synced_does_not_return() {
-    for (nth_sync, nth_open) in (1..4).flat_map(|sync| [(sync, 1), (sync, 2)]) {
-        let sim = Sim::new(nth_sync);
+    for seed in 0..72 {
+        let (nth_sync, nth_open) = (1 + seed % 3, 1 + seed / 3 % 3);
+        let sim = Sim::new(seed);
         let end = sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
             for tag in 0..3 {
@@ -54,8 +55,8 @@ fn a_segment_whose_removal_was_not_synced_does_not_return() {
             sim.disk().lift_all();
             open(sim.platform(), small_segment_config()).await.watermarks().appended()
         });
-        sim.disk().power_cut(0);
-        assert_eq!(sim.disk().exists(log_file(6)), end == 9, "sync {nth_sync}, open {nth_open}");
+        sim.disk().power_cut(seed);
+        assert_eq!(sim.disk().exists(log_file(6)), end == 9, "seed {seed}");
     }
 }
 
