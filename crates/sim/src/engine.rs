@@ -248,8 +248,11 @@ impl Engine {
         unreported_recovery::infer_effects(world, partition, report, marks.appended());
         let part = &world.partitions[partition];
         // After damage, recovery truncates nothing, so a torn write in a later segment stays as a gap.
-        if report.damage.iter().any(|it| matches!(it, OpenDamage::Corrupt { .. })) {
-            part.oracle.borrow_mut().allow_unsynced_batch_loss_below(marks.appended());
+        for damage in &report.damage {
+            let OpenDamage::Corrupt { segment, position, .. } = *damage else { continue };
+            let mut oracle = part.oracle.borrow_mut();
+            let first = oracle.batch_at(segment, position).map_or(segment, |batch| batch.start);
+            oracle.allow_unsynced_batch_loss_in(first..marks.appended());
         }
         // An earlier attempt to open may have replaced the manifest without reporting that.
         if world.injected_faults.borrow().may_lose_manifests {

@@ -104,7 +104,7 @@ pub(crate) fn report_losses_and_check_damaged(world: &World, number: u32) -> boo
         // damage too or only a torn write. Unsynced batches may then be missing from the middle of
         // the log.
         if let Some(end) = ends.last().filter(|_| !now.lost.is_empty()) {
-            oracle.allow_unsynced_batch_loss_below(*end);
+            oracle.allow_unsynced_batch_loss_in(0..*end);
         }
     }
     lost_records.is_some()

@@ -17,7 +17,7 @@
 //! | how journals are replayed, replaced and damaged | `journals`, `journal_damage` |
 //! | the checks | `oracle`; `idle_checks` for an idle engine; `injected_faults` for errors, which all need a cause |
 //! | the rare states that the runs must reach | `coverage_probes` |
-//! | the events that are printed for a failure | `history` |
+//! | the events that are printed for a failure | `history`, `outcome` |
 //! | the scenario for the replication primitives | `replica` |
 //! | the scenario for tiered storage | `tier` |
 //! | the scenario for exact truncations | `truncation` |
@@ -44,6 +44,7 @@ mod journal_damage;
 mod journal_tier_setup;
 mod journals;
 mod oracle;
+mod outcome;
 mod params;
 mod purge;
 pub mod regressions;

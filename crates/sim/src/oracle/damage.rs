@@ -107,12 +107,11 @@ impl Oracle {
         self.damage.log_may_end_at_journal_loss = true;
     }
 
-    /// Allows the batches below `end` that were not guaranteed to survive the last crash to be
+    /// Allows the batches among `offsets` that were not guaranteed to survive the last crash to be
     /// missing. Their offsets stay assigned.
-    pub(crate) fn allow_unsynced_batch_loss_below(&mut self, end: u64) {
-        self.damage.offsets_lost_from_journal.extend(
-            (self.end_offset_surviving_kill < end).then_some(self.end_offset_surviving_kill..end),
-        );
+    pub(crate) fn allow_unsynced_batch_loss_in(&mut self, offsets: Range<u64>) {
+        let unsynced = offsets.start.max(self.end_offset_surviving_kill)..offsets.end;
+        self.damage.offsets_lost_from_journal.extend((!unsynced.is_empty()).then_some(unsynced));
     }
 
     /// A recovery may skip unreadable bytes, continue the log in a new segment, and crash before it

@@ -18,12 +18,10 @@ mod remote_copies;
 mod requests;
 mod world;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
 use corelog_io::sim::Rng;
 use corelog_storage::Cut;
 
-use crate::run::panic_message;
+use crate::outcome::{CheckResult, EndedRun, catch_violation};
 use crate::{Failure, Probe, Report, Scenario};
 use process::SimulatedProcess;
 use requests::Request;
@@ -32,49 +30,16 @@ use world::World;
 /// The number of task polls after which a process counts as stuck.
 const TASK_POLLS_MAX: u64 = 2_000_000;
 
-/// The result of a check. The error describes the violated guarantee.
-type CheckResult<T = ()> = Result<T, String>;
-
 pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
     let mut rng = Rng::new(seed);
     let world = World::new(&mut rng, events);
-    let caught = catch_unwind(AssertUnwindSafe(|| run_processes(&world, &mut rng)));
-    let checked = caught.unwrap_or_else(|panic| Err(panic_message(panic.as_ref())));
+    let checked = catch_violation(|| run_processes(&world, &mut rng));
     let result = world.log_event("the run ends").and(checked);
-    let history = world.history.borrow();
-    let hash = history.hash();
-    match result {
-        Ok(()) => Ok(Report {
-            history_hash: hash,
-            event_count: history.event_count(),
-            probes: world.probes.take(),
-        }),
-        Err(mut violation) => {
-            for task in world.sim.take_panics() {
-                violation += &format!("\n  a task panicked: {}", task.message);
-            }
-            let (params, history) = (
-                format!(
-                    "{:#?}",
-                    (
-                        &world.config,
-                        &world.limits,
-                        world.is_journaled,
-                        world.tier.as_ref().map(|it| &it.config)
-                    )
-                ),
-                history.format_recent(),
-            );
-            Err(Box::new(Failure {
-                scenario: Scenario::Replica,
-                seed,
-                violation,
-                history,
-                params,
-                history_hash: hash,
-            }))
-        }
-    }
+    let World { sim, history, probes, .. } = &world;
+    EndedRun { scenario: Scenario::Replica, seed, sim, history, probes }.outcome(result, || {
+        let tier = world.tier.as_ref().map(|it| &it.config);
+        format!("{:#?}", (&world.config, &world.limits, world.is_journaled, tier))
+    })
 }
 
 fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {

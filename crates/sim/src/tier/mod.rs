@@ -17,15 +17,14 @@ mod journal;
 mod node;
 mod world;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use corelog_io::sim::{Fault, Rng, errno};
 use corelog_io::task::join_all;
 use corelog_io::{Clock, IoOp};
 
+use crate::outcome::{CheckResult, EndedRun, catch_violation};
 use crate::params::choose_one_of;
-use crate::run::panic_message;
 use crate::{Failure, Probe, Report, Scenario};
 use node::{Node, StartMode};
 use world::World;
@@ -33,35 +32,14 @@ use world::World;
 /// The number of task polls after which a process without faults counts as stuck.
 const TASK_POLLS_MAX: u64 = 3_000_000;
 
-/// The result of a check. The error describes the violated guarantee.
-type CheckResult<T = ()> = Result<T, String>;
-
 pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
     let mut rng = Rng::new(seed);
     let world = World::new(&mut rng, events);
-    let caught = catch_unwind(AssertUnwindSafe(|| run_processes(&world, &mut rng)));
-    let result = world
-        .check_no_violation()
-        .and(caught.unwrap_or_else(|panic| Err(panic_message(panic.as_ref()))));
-    let (history, params) = (
-        world.history.borrow(),
-        format!("{:#?}\njournal: {}", world.tier_config, world.is_journaled),
-    );
-    let hash = history.hash();
-    let failure = |violation| Failure {
-        scenario: Scenario::Tier,
-        seed,
-        violation,
-        history: history.format_recent(),
-        params,
-        history_hash: hash,
-    };
-    result.map_err(|violation| Box::new(failure(violation)))?;
-    Ok(Report {
-        history_hash: hash,
-        event_count: history.event_count(),
-        probes: world.probes.take(),
-    })
+    let checked = catch_violation(|| run_processes(&world, &mut rng));
+    let result = world.check_no_violation().and(checked);
+    let World { sim, history, probes, .. } = &world;
+    EndedRun { scenario: Scenario::Tier, seed, sim, history, probes }
+        .outcome(result, || format!("{:#?}\njournal: {}", world.tier_config, world.is_journaled))
 }
 
 fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {

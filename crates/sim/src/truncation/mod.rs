@@ -11,7 +11,6 @@ mod process;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
 use corelog_io::IoOp;
@@ -19,17 +18,14 @@ use corelog_io::sim::{Event, Rng, Sim};
 use corelog_storage::{LogConfig, SEGMENT_BYTES_MIN};
 
 use crate::history::History;
+use crate::outcome::{CheckResult, EndedRun, catch_violation};
 use crate::params::choose_one_of;
-use crate::run::panic_message;
 use crate::{CoverageCounts, Failure, Probe, Report, Scenario};
 use oracle::Oracle;
 use process::SimulatedProcess;
 
 /// The number of task polls after which a process counts as stuck.
 const TASK_POLLS_MAX: u64 = 2_000_000;
-
-/// The result of a check. The error describes the violated guarantee.
-type CheckResult<T = ()> = Result<T, String>;
 
 /// The state that survives a crash.
 struct World {
@@ -98,26 +94,11 @@ pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
         probes: RefCell::new(CoverageCounts::new(Scenario::Truncation)),
         linked_segments: RefCell::default(),
     };
-    let caught = catch_unwind(AssertUnwindSafe(|| run_processes(&world, &mut rng)));
-    let checked = caught.unwrap_or_else(|panic| Err(panic_message(panic.as_ref())));
+    let checked = catch_violation(|| run_processes(&world, &mut rng));
     let result = world.log_event("the run ends").and(checked);
-    let history = world.history.borrow();
-    let history_hash = history.hash();
-    let Err(mut violation) = result else {
-        let probes = world.probes.take();
-        return Ok(Report { history_hash, event_count: history.event_count(), probes });
-    };
-    for task in world.sim.take_panics() {
-        violation += &format!("\n  a task panicked: {}", task.message);
-    }
-    Err(Box::new(Failure {
-        scenario: Scenario::Truncation,
-        seed,
-        violation,
-        history: history.format_recent(),
-        params: format!("{:#?}\njournaled: {}", world.config, world.is_journaled),
-        history_hash,
-    }))
+    let World { sim, history, probes, .. } = &world;
+    EndedRun { scenario: Scenario::Truncation, seed, sim, history, probes }
+        .outcome(result, || format!("{:#?}\njournaled: {}", world.config, world.is_journaled))
 }
 
 fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
