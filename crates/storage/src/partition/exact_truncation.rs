@@ -11,7 +11,7 @@ use corelog_io::task::boxed;
 
 use super::Partition;
 use super::files::LogFiles;
-use super::truncation::{CutPlan, OFFSET_MAX};
+use super::truncation::{BatchBefore, CutPlan, OFFSET_MAX};
 use crate::batch::AppendResponder;
 use crate::condition::Condition;
 use crate::dir::manifest::empty_segment_mark;
@@ -79,38 +79,26 @@ impl<P: Platform> LogFiles<P> {
     /// it stores the batch's other messages durably in [`KEPT_MESSAGES_FILE`].
     async fn prepare_end_at(&self, offset: u64) -> Result<(Mark, PendingTruncation), LogError> {
         let damaged = || LogError::Damaged { offset };
-        let segment = self.segments.borrow().segment_containing(offset - 1).ok_or_else(damaged)?;
-        let begins_segment = self.segments.borrow().segment_containing(offset) == Some(offset);
-        let hint = self.index_entry_at_or_below(segment, offset - 1).await;
-        let file = boxed(self.open_segment_file(segment)).await?;
-        let last = match &file {
-            Some(file) => self.find_last_batch_in_file(file, segment..offset, hint).await?,
-            None => None,
-        };
-        if begins_segment {
-            let last_timestamp = last.map_or(0, |it| it.batch.base_timestamp);
-            return Ok((empty_segment_mark(offset, last_timestamp), PendingTruncation::AtBatchEnd));
-        }
-        let (file, last) = file.zip(last).ok_or_else(damaged)?;
-        let header = last.batch;
-        let end = Mark {
-            segment,
-            position: last.end_position,
-            next_offset: offset,
-            last_timestamp: header.base_timestamp,
-        };
-        if header.end_offset() == Some(offset) {
+        let last = self.find_batch_before(offset, None).await?;
+        let batch_end = last.as_ref().map(|it| it.end).filter(|it| it.next_offset == offset);
+        if let Some(end) = self.end_after_truncation(offset, batch_end) {
             return Ok((end, PendingTruncation::AtBatchEnd));
         }
-        let position = last.end_position - header.batch_length;
-        let bytes = read_range_double_checked(&*file.file, position..last.end_position).await?;
+        let BatchBefore { file, header, end } = last.ok_or_else(damaged)?;
+        let position = end.position - header.batch_length;
+        let bytes = read_range_double_checked(&*file, position..end.position).await?;
         let batch = UnverifiedBatch::new(&bytes).and_then(UnverifiedBatch::verify_stored).ok();
         let kept_count = (offset - header.base_offset) as u32;
         let slice = batch.and_then(|it| it.slice(0..kept_count)).ok_or_else(damaged)?;
         let kept = [&slice.header, &bytes[slice.frames]].concat();
         boxed(self.dir.write(KEPT_MESSAGES_FILE, FileContent::Bytes(&kept))).await?;
         self.dir.sync().await?;
-        let end = Mark { segment: header.base_offset, position: kept.len() as u64, ..end };
+        let end = Mark {
+            segment: header.base_offset,
+            position: kept.len() as u64,
+            next_offset: offset,
+            ..end
+        };
         Ok((end, PendingTruncation::InsideBatch(position)))
     }
 }

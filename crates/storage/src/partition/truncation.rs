@@ -4,9 +4,10 @@
 //! Opening again discards every cache, hint and index that could describe the removed batches.
 
 use std::ops::Range;
+use std::rc::Rc;
 use std::sync::Arc;
 
-use corelog_format::{IndexEntry, Mark};
+use corelog_format::{BatchHeader, IndexEntry, Mark};
 use corelog_io::Platform;
 use corelog_io::task::boxed;
 
@@ -20,6 +21,7 @@ use crate::dir::manifest::empty_segment_mark;
 use crate::error::{AppendError, LogError, OpenError};
 use crate::recover::plan::closed_log_change::ClosedLogChange;
 use crate::recover::{self, OpenReport};
+use crate::resources::FileOf;
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::offsets_of;
 
@@ -165,18 +167,9 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
 impl<P: Platform> LogFiles<P> {
     /// Plans the truncation of the log at `offset`, which must be above the log's start.
     pub(super) async fn plan_truncation(&self, offset: u64) -> Result<ClosedLogChange, LogError> {
-        let holding = |offset| self.segments.borrow().segment_containing(offset);
-        let (segment, begins_segment) = (holding(offset - 1), holding(offset) == Some(offset));
-        let hint = match segment {
-            Some(segment) => self.index_entry_at_or_below(segment, offset - 1).await,
-            None => None,
-        };
-        Ok(match self.find_batch_boundary_at_offset(offset, hint).await? {
-            // `offset` begins a segment, so the previous segment stays sealed.
-            mark if begins_segment => ClosedLogChange::Truncate(empty_segment_mark(
-                offset,
-                mark.map_or(0, |it| it.last_timestamp),
-            )),
+        let last = self.find_batch_before(offset, None).await?;
+        let end = last.map(|it| it.exact_end(offset)).transpose()?;
+        Ok(match self.end_after_truncation(offset, end) {
             Some(mark) => ClosedLogChange::Truncate(mark),
             None => ClosedLogChange::TruncateDamaged {
                 intact_end: boxed(self.end_of_last_intact_batch_below(offset)).await?,
@@ -201,31 +194,67 @@ impl<P: Platform> LogFiles<P> {
         };
         let (base_offset, position) = (run.offsets.start, run.positions.start);
         let from = IndexEntry { base_offset, base_timestamp: 0, position };
-        let found =
-            self.find_batch_boundary_at_offset(offset.min(run.offsets.end), Some(from)).await?;
-        Ok(Some(found.ok_or_else(|| self.inconsistent_reads_error(segment))?))
+        let end = offset.min(run.offsets.end);
+        let last = self.find_batch_before(end, Some(from)).await?;
+        last.ok_or_else(|| self.inconsistent_reads_error(segment))?.exact_end(end).map(Some)
     }
 
-    /// The mark at the end of the batch that ends at `offset`, or `None` if damage keeps a scan
-    /// from reaching it.
-    async fn find_batch_boundary_at_offset(
+    /// The log's end after a truncation at `offset`, given the end of the batch before it. If `offset`
+    /// begins a segment, the previous one stays sealed, and may be damaged.
+    pub(super) fn end_after_truncation(
         &self,
         offset: u64,
-        hint: Option<IndexEntry>,
-    ) -> Result<Option<Mark>, LogError> {
+        batch_end: Option<Mark>,
+    ) -> Option<Mark> {
+        match self.segments.borrow().segment_containing(offset) == Some(offset) {
+            true => Some(empty_segment_mark(offset, batch_end.map_or(0, |it| it.last_timestamp))),
+            false => batch_end,
+        }
+    }
+
+    /// Finds the batch that holds `offset - 1`, by a scan from `from` or else from the index. Returns
+    /// `None` if damage keeps the scan from reaching it.
+    pub(super) async fn find_batch_before(
+        &self,
+        offset: u64,
+        from: Option<IndexEntry>,
+    ) -> Result<Option<BatchBefore<P>>, LogError> {
         let Some(segment) = self.segments.borrow().segment_containing(offset - 1) else {
             return Ok(None);
         };
-        let Some(file) = boxed(self.open_segment_file(segment)).await? else { return Ok(None) };
-        let Some(last) = self.find_last_batch_in_file(&file, segment..offset, hint).await? else {
-            return Ok(None);
+        let hint = match from {
+            Some(_) => from,
+            None => self.index_entry_at_or_below(segment, offset - 1).await,
         };
-        let (position, last_timestamp) = (last.end_position, last.batch.base_timestamp);
-        match offsets_of(&last.batch) {
+        let Some(file) = boxed(self.open_segment_file(segment)).await? else { return Ok(None) };
+        let last = self.find_last_batch_in_file(&file, segment..offset, hint).await?;
+        Ok(last.map(|last| {
+            let end = Mark {
+                segment,
+                position: last.end_position,
+                next_offset: offsets_of(&last.batch).end,
+                last_timestamp: last.batch.base_timestamp,
+            };
+            BatchBefore { file: file.file, header: last.batch, end }
+        }))
+    }
+}
+
+/// The batch that holds the message before an offset.
+pub(super) struct BatchBefore<P: Platform> {
+    pub(super) file: Rc<FileOf<P>>,
+    pub(super) header: BatchHeader,
+    pub(super) end: Mark,
+}
+
+impl<P: Platform> BatchBefore<P> {
+    /// The end of the batch, which must not hold `offset` too.
+    fn exact_end(&self, offset: u64) -> Result<Mark, LogError> {
+        match offsets_of(&self.header) {
             Range { start, end } if end > offset => {
                 Err(LogError::InsideBatch { offset, start, end })
             }
-            _ => Ok(Some(Mark { segment, position, next_offset: offset, last_timestamp })),
+            _ => Ok(Mark { next_offset: offset, ..self.end }),
         }
     }
 }
