@@ -147,6 +147,24 @@ fn a_refused_truncation_changes_nothing_and_fails_the_appends_after_it() {
 }
 
 #[test]
+fn a_restart_that_a_failed_partition_refuses_fails_the_appends_after_it() {
+    let dir = fresh_dir("truncate_failed_partition");
+    let engine = builder(&dir, 1).open().unwrap();
+    fs::write(dir.join("streams"), "").unwrap();
+    engine.topic("raft", "log").unwrap_err();
+    let log = engine.get_topic("raft", "log").wait().unwrap().unwrap();
+    let restarted = log.restart_at(5);
+    engine.client().watermarks(PARTITION).wait().unwrap_err();
+
+    fs::remove_file(dir.join("streams")).unwrap();
+    engine.topic("raft", "log").unwrap();
+    let error = log.append("fifth").wait().unwrap_err();
+    assert!(error.to_string().contains("truncation before this append"), "{error}");
+    restarted.wait().unwrap_err();
+    assert_eq!(log.append("first").wait().unwrap(), 0);
+}
+
+#[test]
 fn a_log_with_another_copy_refuses_a_truncation() {
     let (_replica, replicated) = open(builder(&fresh_dir("truncate_replica"), 1).replica(true));
     let (engine, mirrored) = open(builder(&fresh_dir("truncate_mirrored"), 1));
