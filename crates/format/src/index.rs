@@ -6,6 +6,10 @@ use crate::layout::index_entry as at;
 /// The size of an index entry in bytes.
 pub const INDEX_ENTRY_LEN: usize = at::LEN;
 
+/// Up to this length, an active segment may have an empty index, which takes no block. One read
+/// covers such a segment. The file still exists, because Iggy refuses a log without one.
+pub const UNINDEXED_SEGMENT_BYTES_MAX: u64 = 4096;
+
 /// The position of a batch in a segment. It is trusted only after that batch is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexEntry {

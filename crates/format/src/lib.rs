@@ -74,7 +74,7 @@ pub use file_names::{
     generation_file_name, index_file_name, parse_file_name, parse_gap_file_name,
     parse_generation_file_name, segment_file_name,
 };
-pub use index::{INDEX_ENTRY_LEN, IndexEntry};
+pub use index::{INDEX_ENTRY_LEN, IndexEntry, UNINDEXED_SEGMENT_BYTES_MAX};
 pub use resync::{
     Anchor, Continuity, SearchBudget, may_be_payload, may_follow, next_any_header, next_header,
     skip_sound_frames,

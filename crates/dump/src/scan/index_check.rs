@@ -4,7 +4,9 @@
 use std::path::{Path, PathBuf};
 
 use corelog_format::names;
-use corelog_format::{BatchHeader, INDEX_ENTRY_LEN, IndexEntry, first_nonzero};
+use corelog_format::{
+    BatchHeader, INDEX_ENTRY_LEN, IndexEntry, UNINDEXED_SEGMENT_BYTES_MAX, first_nonzero,
+};
 use serde_json::Value;
 
 use crate::failure::Failure;
@@ -177,6 +179,8 @@ impl<'a> IndexChecker<'a> {
     /// Returns the state, given that the readable part of the log ends at `end`, and the error if
     /// the index could not be read.
     pub(crate) fn finish(mut self, end: u64) -> (IndexState, Option<Failure>) {
+        let IndexChecker { segment, durable, .. } = self;
+        let is_expected = || is_incomplete_index_expected(segment, durable);
         if let (Some(len), IndexState::Ok) = (self.index_file.as_ref().map(Source::len), self.state)
         {
             self.state = match self.peek_entry() {
@@ -186,7 +190,10 @@ impl<'a> IndexChecker<'a> {
                     IndexState::Stale
                 }
                 Some(entry) => self.classify_mismatch(&entry),
-                // An empty index is stale if the log has batches, but correct for an empty log.
+                None if len == 0 && end <= UNINDEXED_SEGMENT_BYTES_MAX && is_expected() => {
+                    IndexState::Ok
+                }
+                // Any other empty index is stale if the log has batches.
                 None if len < ENTRY_BYTES && (len > 0 || self.checked_batches > 0) => {
                     IndexState::Stale
                 }
@@ -195,7 +202,6 @@ impl<'a> IndexChecker<'a> {
                 None => self.state,
             };
         }
-        let is_expected = || is_incomplete_index_expected(self.segment, self.durable);
         let state = match self.state {
             IndexState::Missing if self.checked_batches == 0 || is_expected() => {
                 IndexState::Pending { has_file: false }

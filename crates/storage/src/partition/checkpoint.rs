@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_format::{Mark, index_file_name};
+use corelog_format::{Mark, UNINDEXED_SEGMENT_BYTES_MAX, index_file_name};
 use corelog_io::task::boxed;
 use corelog_io::{Clock, File, IoError, Open, Platform};
 
@@ -272,9 +272,18 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
         result
     }
 
+    /// Whether the active segment has batches, but so few bytes that its index file stays empty.
+    pub(super) fn keeps_index_file_empty(&self) -> bool {
+        (1..=UNINDEXED_SEGMENT_BYTES_MAX).contains(&self.appender.borrow().appended_end().position)
+            && self.view.active_index.borrow().is_file_empty()
+    }
+
     /// Brings the index file of the active segment up to date.
     async fn save_active_index(&self, durability: Durability) -> Result<(), IoError> {
         let active = self.view.segments.borrow().active_base_offset();
+        if self.keeps_index_file_empty() {
+            return boxed(self.files.dir.touch(&index_file_name(active))).await;
+        }
         let write = self.view.active_index.borrow().prepare_write(|len| self.shared.alloc(len));
         let Some(write) = write else { return Ok(()) };
         let entries = boxed(self.files.write_index(active, write, durability)).await?;

@@ -85,7 +85,8 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
         appender.allocated_bytes() == end.position
             && appender.durable_end() == end
             && self.files.checkpoints.stored_mark() == end
-            && !self.view.active_index.borrow().has_unsaved_changes()
+            && (!self.view.active_index.borrow().has_unsaved_changes()
+                || self.keeps_index_file_empty())
     }
 
     /// Opens and locks the active segment's file again.

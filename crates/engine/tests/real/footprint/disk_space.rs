@@ -7,6 +7,7 @@ use std::path::Path;
 use corelog::error::ChangeError;
 use corelog::internal::OptionError;
 use corelog::{Ack, Engine, Topic, TopicConfig};
+use corelog_format::{INDEX_ENTRY_LEN, index_file_name};
 use corelog_testkit::wait::until;
 
 use crate::support::{builder, fresh_dir, partition_dir};
@@ -83,7 +84,19 @@ fn a_topic_with_one_small_message_has_one_block_of_data() {
     let topic = engine.topic("shop", "orders").unwrap();
     topic.append("one").wait().unwrap();
     assert_eq!(segment_lens(&dir, &topic), [4 * KIB]);
-    // Three directories, the manifest's two slots, the segment, and after a second its index.
+    let index = partition_dir(&dir, topic.id().unwrap()).join(index_file_name(0));
+    engine.close_blocking().unwrap();
+    assert_eq!(fs::read(&index).unwrap(), []);
+    // Three directories, the manifest's two slots, and the segment.
     let used = used_bytes(&dir.join("streams/0/topics/0"));
-    assert!(used <= 28 * KIB, "{used}");
+    assert!(used <= 24 * KIB, "{used}");
+
+    // The index gets its entry if the file is damaged, or once the segment has outgrown a block.
+    for (content, kib) in [(&[0xEE; 7][..], 0), (&[], 4)] {
+        fs::write(&index, content).unwrap();
+        let engine = Engine::open(&dir).unwrap();
+        append_kib(&engine.topic("shop", "orders").unwrap(), kib.min(1), kib);
+        engine.close_blocking().unwrap();
+        assert_eq!(fs::read(&index).unwrap().len(), INDEX_ENTRY_LEN, "{kib}");
+    }
 }

@@ -40,7 +40,9 @@ pub(crate) async fn load<F: File>(
         }
         at += READ_CHUNK_BYTES as u64;
     }
-    Some(builder.into_index())
+    let mut index = builder.into_index();
+    index.file_has_stale_entries |= len > 0 && index.entries.is_empty();
+    Some(index)
 }
 
 /// Builds an index of at most `max_entries` entries, doubling the interval between entries whenever

@@ -96,6 +96,11 @@ impl SparseIndex {
         self.entries.len() - self.saved_entries
     }
 
+    /// Whether the file is empty or absent.
+    pub(crate) fn is_file_empty(&self) -> bool {
+        self.saved_entries == 0 && !self.file_has_stale_entries
+    }
+
     /// Whether [`SparseIndex::prepare_write`] has anything to write.
     pub(crate) fn has_unsaved_changes(&self) -> bool {
         self.saved_entries < self.entries.len()
