@@ -162,6 +162,7 @@ mod tests {
         catalog.control.catalog.submit(move |_| _ = paused.recv()).unwrap();
         let commits_before = commits();
         let ensured = Vec::from_iter((0..40).map(ensure));
+        let strict = ["a", "b"].map(|it| engine.create_topic("new", it, TopicConfig::default()));
         let duplicate = create("t7");
         let repeated = ensure(8);
         let deleted = catalog.delete_topic("shop", "t9");
@@ -171,6 +172,7 @@ mod tests {
         for (topic, ensured) in (0..).zip(ensured) {
             assert_eq!(ensured.wait().unwrap(), [PartitionId::new(0, topic, 0)]);
         }
+        assert_eq!(strict.map(|it| it.wait().unwrap().id().unwrap().topic), [0, 1]);
         assert!(matches!(duplicate.wait(), Err(ChangeError::NameTaken { id: 7, .. })));
         assert_eq!(repeated.wait().unwrap(), [PartitionId::new(0, 8, 0)]);
         deleted.wait().unwrap();

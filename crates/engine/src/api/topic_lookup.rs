@@ -29,7 +29,7 @@ impl Catalog {
             };
             Ok((now_us, plan))
         };
-        Change::new(self.control.submit_catalog_change(ChangeTarget::Nothing, plan))
+        Change::new(self.control.submit_topic_creation(plan))
     }
 
     /// Changes nothing, and completes after all earlier changes.

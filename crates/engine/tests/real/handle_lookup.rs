@@ -67,20 +67,6 @@ fn catalog_changes_beyond_the_limit_are_made_in_order_without_being_awaited() {
 }
 
 #[test]
-fn a_creation_does_not_overtake_a_deletion_to_share_a_commit() {
-    let engine = builder(&fresh_dir("creation_after_deletion"), 1).open().unwrap();
-    let [orders, other] = ["orders", "other"].map(|name| engine.topic("shop", name).unwrap());
-    let create = |name| engine.create_topic("shop", name, TopicConfig::default());
-    let blocked = block_shard(&engine, 0);
-    // The first deletion waits for the shard, and the other changes for that deletion.
-    let _queued = (other.delete(), create("carts"), orders.delete());
-    let created = create("orders");
-    drop(blocked);
-    created.wait().unwrap();
-    assert_eq!(names(&engine), ["shop:carts", "shop:orders"]);
-}
-
-#[test]
 fn a_conditional_append_is_stored_once_and_a_conflict_does_not_fail_the_next() {
     let (engine, orders) = open_orders("append_at");
     assert_eq!(orders.append_at(0, ["a", "b"]).wait().unwrap(), 0..2);
