@@ -16,6 +16,7 @@ use corelog_io::{Disk, IoError, IoOp, Lookup, Open};
 use super::fast_open::FastOpenDir;
 use super::file::RealFile;
 use super::file_identity;
+use super::file_stat::FileStat;
 use super::file_system::FileSystem;
 use super::fileops;
 use super::handle::FileHandleFactory;
@@ -263,8 +264,7 @@ impl RealDisk {
             let known = volumes.known_dirs.clone();
             let open = move |path: &Path| {
                 let opened = fileops::open_and_get_len(&known, path, flags, direct)?;
-                let device =
-                    rustix::fs::fstat(&opened.0).map_or(primary_device, |stat| stat.st_dev);
+                let device = FileStat::read(&opened.0).map_or(primary_device, |stat| stat.device);
                 let other = (device != primary_device)
                     .then(|| (FileSystem::of_file(&opened.0), ops.for_device(device)));
                 Ok((file_identity::file_id_if_required(&opened.0, open_options), opened, other))

@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use corelog_io::{IoError, Open};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 
+use super::file_stat::FileStat;
 use super::file_system::FileSystemKind;
 use super::fileops;
 use super::known_dirs::KnownDirs;
@@ -75,8 +76,7 @@ impl FastOpenDir {
     /// Whether the last reference to `fd`'s file may be dropped on this thread. That requires a
     /// file on this file system that is still linked, so that closing frees no blocks.
     pub(crate) fn can_close_without_blocking(&self, fd: BorrowedFd<'_>) -> bool {
-        let stat = rustix::fs::fstat(fd);
-        stat.is_ok_and(|stat| stat.st_dev == self.device && stat.st_nlink > 0)
+        FileStat::read(fd).is_ok_and(|stat| stat.device == self.device && stat.link_count > 0)
     }
 }
 

@@ -13,6 +13,7 @@ use rustix::fs::FlockOperation;
 
 use super::disk::{ShardIo, ShardPhase};
 use super::fd;
+use super::file_stat::FileStat;
 use super::fileops::{self, retry_on_eintr};
 use super::handle::RuntimeFileHandle;
 use super::inflight::{InFlightCounter, InFlightGuard};
@@ -336,7 +337,7 @@ impl File for RealFile {
     }
 
     async fn is_linked(&self) -> Result<bool, IoError> {
-        let is_linked = |fd: BorrowedFd<'_>| Ok(rustix::fs::fstat(fd)?.st_nlink > 1);
+        let is_linked = |fd: BorrowedFd<'_>| Ok(FileStat::read(fd)?.link_count > 1);
         // If the shard has a `fast_open_dir`, device 0 (the data directory's file system) is ext2,
         // ext3 or ext4, where fstat does not block. Avoid the round trip to a file thread there,
         // because every partition calls this at startup.
@@ -386,7 +387,7 @@ fn check_block_alignment(at: u64, len: usize) -> io::Result<()> {
 
 /// Uses the descriptor. glommio would query the path, which may refer to another file by now.
 fn len_by_fstat(fd: BorrowedFd<'_>) -> io::Result<u64> {
-    u64::try_from(rustix::fs::fstat(fd)?.st_size).map_err(io::Error::other)
+    Ok(FileStat::read(fd)?.len)
 }
 
 impl FileOpGuard {

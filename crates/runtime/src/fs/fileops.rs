@@ -10,6 +10,7 @@ use std::path::Path;
 use corelog_io::{BLOCK, IoError, IoOp, Open, align_down, align_up};
 use rustix::fs::{FallocateFlags, FileType, FlockOperation, OFlags};
 
+use super::file_stat::FileStat;
 use super::known_dirs::KnownDirs;
 use super::proven_entry::ProvenEntry;
 
@@ -77,8 +78,8 @@ pub(crate) fn validate_and_lock_opened_file(
     direct: bool,
 ) -> Result<(OwnedFd, u64), IoError> {
     let failed = |source: io::Error| IoError::new(IoOp::Open, path, source);
-    let stat = rustix::fs::fstat(&fd).map_err(|e| failed(e.into()))?;
-    if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
+    let stat = FileStat::read(&fd).map_err(failed)?;
+    if stat.file_type != FileType::RegularFile {
         return Err(failed(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file")));
     }
     let kept = if direct { OFlags::DIRECT } else { OFlags::empty() };
@@ -87,7 +88,7 @@ pub(crate) fn validate_and_lock_opened_file(
         retry_on_eintr(|| rustix::fs::flock(&fd, FlockOperation::NonBlockingLockExclusive))
             .map_err(|source| IoError::new(IoOp::Lock, path, source))?;
     }
-    Ok((fd, stat.st_size.cast_unsigned()))
+    Ok((fd, stat.len))
 }
 
 /// Reserves the bytes `from..len`, and extends the file to `len` if it is shorter.
@@ -110,7 +111,7 @@ fn write_zeros(fd: BorrowedFd<'_>, len: u64) -> io::Result<()> {
     let memory = vec![0_u8; CHUNK_BYTES + BLOCK];
     let start = memory.as_ptr().align_offset(BLOCK);
     let zeros = &memory[start..start + CHUNK_BYTES];
-    let size = rustix::fs::fstat(fd)?.st_size.cast_unsigned();
+    let size = FileStat::read(fd)?.len;
     // Start at the first block boundary at or after the end of the file. The gap before it reads as
     // zeros once the file has grown.
     let mut at = align_up(size);

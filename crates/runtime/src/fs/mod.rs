@@ -14,6 +14,7 @@
 //! | `inflight` | counts operations in flight |
 //! | `file_threads`, `fileops`, `fd` | the thread pool and its blocking calls |
 //! | `file_identity` | checks whether a path still refers to the same file |
+//! | `file_stat` | reads the attributes of an open file, without its timestamps |
 //! | `subvolume` | distinguishes a btrfs snapshot from its source |
 //! | `known_dirs`, `proven_entry` | refuse a directory that is not the one that was opened |
 //! | `fast_open` | opens and closes files on the shard when that cannot block |
@@ -25,6 +26,7 @@ pub(super) mod fast_open;
 pub(super) mod fd;
 pub(super) mod file;
 pub(super) mod file_identity;
+mod file_stat;
 pub(super) mod file_system;
 pub(super) mod file_threads;
 pub(super) mod fileops;
