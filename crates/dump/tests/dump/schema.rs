@@ -100,7 +100,8 @@ fn verify_output_matches_its_schema() {
         let verdict = if level == "full" { "corrupt" } else { "clean" };
         assert_eq!(files[0]["verdict"], verdict, "{level}");
         assert_eq!(output.exit_code, Some(1), "the records are junk at every level");
-        assert_eq!(files[1]["index"], "stale");
+        // Both indexes are empty, which is right only for the short active segment.
+        assert_eq!([&files[0]["index"], &files[1]["index"]], ["stale", "ok"]);
         let unchecked = ["checksums", "frame_checksums"];
         let reported = files[0]["not_checked"][0]["what"].as_str().unwrap_or("nothing");
         assert_eq!(unchecked.contains(&reported), level != "full", "{document}");

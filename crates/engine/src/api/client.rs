@@ -106,7 +106,8 @@ impl Client {
     ///
     /// This holds across crashes and power loss, but not if data is lost: recovery from disk damage
     /// can skip offsets, and a restore can issue them again. After either, read the log to find the
-    /// position.
+    /// position. The same applies after a [truncation](crate::Topic::truncate), which only
+    /// [`Topic::append_at`](crate::Topic::append_at) detects.
     ///
     /// # Errors
     /// `Conflict` with the actual end, `Replaced` if the topic was purged or recreated, and the

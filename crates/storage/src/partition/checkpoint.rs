@@ -15,8 +15,8 @@ use crate::batch::AppendResponder;
 use crate::dir::Durability;
 use crate::dir::manifest::{ManifestBounds, ManifestState};
 use crate::notice::Notice;
-use crate::resources::BytesOf;
 use crate::resources::scheduler::IoClass;
+use crate::resources::{BytesOf, FileOf};
 use crate::segment::index::{self, IndexWrite, SparseIndex};
 use crate::segment::set::index_path;
 use crate::signal::Signal;
@@ -275,14 +275,14 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// Whether the active segment has batches, but so few bytes that its index file stays empty.
     pub(super) fn keeps_index_file_empty(&self) -> bool {
         (1..=UNINDEXED_SEGMENT_BYTES_MAX).contains(&self.appender.borrow().appended_end().position)
-            && self.view.active_index.borrow().is_file_empty()
+            && !self.view.active_index.borrow().has_saved_entries()
     }
 
     /// Brings the index file of the active segment up to date.
     async fn save_active_index(&self, durability: Durability) -> Result<(), IoError> {
         let active = self.view.segments.borrow().active_base_offset();
         if self.keeps_index_file_empty() {
-            return boxed(self.files.dir.touch(&index_file_name(active))).await;
+            return boxed(self.files.write_empty_index(active)).await;
         }
         let write = self.view.active_index.borrow().prepare_write(|len| self.shared.alloc(len));
         let Some(write) = write else { return Ok(()) };
@@ -334,21 +334,32 @@ impl<P: Platform> LogFiles<P> {
         write: IndexWrite<BytesOf<P>>,
         durability: Durability,
     ) -> Result<usize, IoError> {
-        let shared = &self.shared;
-        let path = index_path(&self.location.dir, segment);
-        let how = Open { write: true, ..index::OPEN_OPTIONS };
-        let file = match shared.open_file(&path, how).await {
-            Err(error) if error.is_not_found() => {
-                self.dir.create(&index_file_name(segment), how).await?
-            }
-            opened => opened?,
-        };
-        let file = shared.scheduled_file(IoClass::Metadata, file);
+        let file = self.open_or_create_index(segment).await?;
+        let file = self.shared.scheduled_file(IoClass::Metadata, file);
         let entries = write.write_to(&file).await?.total_entries;
         if durability.is_synced() {
             file.sync().await?;
         }
         file.close().await?;
         Ok(entries)
+    }
+
+    /// Creates the index file of `segment`, or removes what an earlier log has left in it.
+    async fn write_empty_index(&self, segment: u64) -> Result<(), IoError> {
+        let file = self.open_or_create_index(segment).await?;
+        if file.len().await? > 0 {
+            file.set_len(0).await?;
+        }
+        file.close().await
+    }
+
+    async fn open_or_create_index(&self, segment: u64) -> Result<FileOf<P>, IoError> {
+        let how = Open { write: true, ..index::OPEN_OPTIONS };
+        match self.shared.open_file(&index_path(&self.location.dir, segment), how).await {
+            Err(error) if error.is_not_found() => {
+                self.dir.create(&index_file_name(segment), how).await
+            }
+            opened => opened,
+        }
     }
 }

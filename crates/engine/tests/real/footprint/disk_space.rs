@@ -91,12 +91,12 @@ fn a_topic_with_one_small_message_has_one_block_of_data() {
     let used = used_bytes(&dir.join("streams/0/topics/0"));
     assert!(used <= 24 * KIB, "{used}");
 
-    // The index gets its entry if the file is damaged, or once the segment has outgrown a block.
-    for (content, kib) in [(&[0xEE; 7][..], 0), (&[], 4)] {
-        fs::write(&index, content).unwrap();
+    // A damaged index is emptied, and gets its entry once the segment has outgrown a block.
+    for (kib, len) in [(0, 0), (4, INDEX_ENTRY_LEN)] {
+        fs::write(&index, [0xEE; 7]).unwrap();
         let engine = Engine::open(&dir).unwrap();
         append_kib(&engine.topic("shop", "orders").unwrap(), kib.min(1), kib);
         engine.close_blocking().unwrap();
-        assert_eq!(fs::read(&index).unwrap().len(), INDEX_ENTRY_LEN, "{kib}");
+        assert_eq!(fs::read(&index).unwrap().len(), len, "{kib}");
     }
 }

@@ -40,9 +40,7 @@ pub(crate) async fn load<F: File>(
         }
         at += READ_CHUNK_BYTES as u64;
     }
-    let mut index = builder.into_index();
-    index.file_has_stale_entries |= len > 0 && index.entries.is_empty();
-    Some(index)
+    Some(builder.into_index())
 }
 
 /// Builds an index of at most `max_entries` entries, doubling the interval between entries whenever

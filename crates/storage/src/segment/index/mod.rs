@@ -96,9 +96,9 @@ impl SparseIndex {
         self.entries.len() - self.saved_entries
     }
 
-    /// Whether the file is empty or absent.
-    pub(crate) fn is_file_empty(&self) -> bool {
-        self.saved_entries == 0 && !self.file_has_stale_entries
+    /// Whether any entry is known to be in the file.
+    pub(crate) fn has_saved_entries(&self) -> bool {
+        self.saved_entries > 0
     }
 
     /// Whether [`SparseIndex::prepare_write`] has anything to write.

@@ -25,7 +25,7 @@ fn the_index_is_stored_by_one_task_at_a_time() {
             append_and_flush(&log, &batch(2, &[400_000]), Ack::Durable).await;
             if how == "seal" {
                 append_and_flush(&log, &batch(3, &[400_000]), Ack::Durable).await;
-                append_and_flush(&log, &batch(4, &[100]), Ack::Durable).await;
+                append_and_flush(&log, &batch(4, &[5_000]), Ack::Durable).await;
             }
             log.close().await.unwrap();
             log.watermarks().appended()

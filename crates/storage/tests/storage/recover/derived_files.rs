@@ -29,9 +29,11 @@ fn files_ending_with(sim: &Sim, ending: &str) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Asserts that every index matches its segment: it has one entry per index step, and each entry
-/// points to the start of a batch.
+/// points to the start of a batch. That of a short active segment may be empty instead.
 fn check_indexes(sim: &Sim, config: &LogConfig) {
-    for (path, bytes) in files_ending_with(sim, ".log") {
+    let segments = files_ending_with(sim, ".log");
+    let active = segments.keys().last().cloned();
+    for (path, bytes) in segments {
         let mut expected = Vec::new();
         let mut due = 0;
         for step in scan(&bytes, 0, Expect::default()) {
@@ -46,7 +48,10 @@ fn check_indexes(sim: &Sim, config: &LogConfig) {
         let found: Vec<IndexEntry> =
             index.chunks_exact(24).map(|raw| IndexEntry::decode(raw.try_into().unwrap())).collect();
         assert_eq!(index.len() % 24, 0, "{}", path.display());
-        assert_eq!(found, expected, "{}", path.display());
+        let may_be_empty = Some(&path) == active.as_ref() && bytes.len() <= 4096;
+        if !(may_be_empty && found.is_empty()) {
+            assert_eq!(found, expected, "{}", path.display());
+        }
     }
 }
 
