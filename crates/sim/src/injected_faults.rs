@@ -77,6 +77,12 @@ impl InjectedFaults {
         self.disk_may_be_full || (cause.errno == Some(errno::ENOSPC) && self.was_injected(cause))
     }
 
+    /// Records that a partition's writes hang. They keep their buffers, so one large batch can fill
+    /// a pool that is otherwise just sufficient.
+    pub(crate) fn record_hung_writes(&mut self, params: &Params) {
+        self.may_lack_buffers |= params.pool_bytes <= SUFFICIENT_BUFFER_POOL_BYTES;
+    }
+
     /// Whether this error may poison a partition. Only an injected error may: a full disk or a lack
     /// of descriptors or buffers is detected before an offset is assigned.
     pub(crate) fn explains_poisoning(&self, cause: IoCause) -> bool {

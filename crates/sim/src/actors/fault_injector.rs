@@ -101,6 +101,9 @@ fn hang_partition_io(world: &World, rng: &mut Rng) {
     let (op, partition) =
         ([IoOp::Write, IoOp::Sync][rng.index(2)], rng.index(world.partitions.len()));
     world.log_event(&format!("p{partition} every {op:?} hangs"));
+    if op == IoOp::Write {
+        world.injected_faults.borrow_mut().record_hung_writes(&world.params);
+    }
     let dir = partition_dir(partition).to_string_lossy().into_owned();
     world.sim.disk().inject(Fault::stall().of(op).on(dir).for_ever());
 }

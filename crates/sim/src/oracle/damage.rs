@@ -136,6 +136,10 @@ impl Oracle {
                 .map_or(0, |(_, _, bytes)| bytes.end);
             self.record_damage(segment, position..u64::MAX);
         }
+        // The skipped bytes may be in a newer segment, in which no batch was acknowledged.
+        if end > known + max_messages as u64 && self.damage.segment_first_offsets.contains(&known) {
+            self.record_damage(known, 0..u64::MAX);
+        }
     }
 
     /// Sets the first offsets of the segments that exist now.
