@@ -68,7 +68,8 @@ fn an_active_segment_is_evicted_before_a_small_disk_fills_up() {
         small_disk::mount_with_sector_size(&fixture.path(""), "ext4", &["-m0", "-b4096"], 48, 512);
     let tier = fixture.tier().local_bytes(1 << 30);
     let (_engine, client) = open_with_client(fixture.builder("disk/data").tier(tier));
-    create_orders_topic(&client, 1, 1 << 30);
+    // With the default of 1 GiB, segments would begin small, and fill up by themselves.
+    create_orders_topic(&client, 1, 512 << 20);
     append(&client, PARTITION, 0..88, 1);
     wait_for_evicted_segments(&client, 1);
     assert_messages(&client, PARTITION, 0..88, 1);
