@@ -16,7 +16,6 @@ use corelog_io::{Disk, IoError, IoOp, Lookup, Open};
 use super::fast_open::FastOpenDir;
 use super::file::RealFile;
 use super::file_identity;
-use super::file_stat::FileStat;
 use super::file_system::FileSystem;
 use super::fileops;
 use super::handle::FileHandleFactory;
@@ -252,26 +251,24 @@ impl RealDisk {
         let flags = Open { dsync: volumes.options.opens_with_dsync(open_options), ..open_options };
         let opening = async {
             let fast_open_dir = self.io.fast_open_dir.borrow().clone();
-            if let Some(opened) = fast_open_dir.and_then(|fast_open_dir| {
-                fast_open_dir.open_and_get_len_if_path_cached(path, flags)
-            }) {
-                return opened.map(|opened| {
-                    (file_identity::file_id_if_required(&opened.0, open_options), opened, None)
-                });
+            if let Some(opened) = fast_open_dir
+                .and_then(|fast_open_dir| fast_open_dir.open_and_stat_if_path_cached(path, flags))
+            {
+                return opened.map(|opened| (opened, None));
             }
             let (primary_device, ops) =
                 (volumes.data_dir_device, volumes.data_dir_volume.file_threads.clone());
             let known = volumes.known_dirs.clone();
             let open = move |path: &Path| {
-                let opened = fileops::open_and_get_len(&known, path, flags, direct)?;
-                let device = FileStat::read(&opened.0).map_or(primary_device, |stat| stat.device);
-                let other = (device != primary_device)
-                    .then(|| (FileSystem::of_file(&opened.0), ops.for_device(device)));
-                Ok((file_identity::file_id_if_required(&opened.0, open_options), opened, other))
+                let (fd, stat) = fileops::open_and_stat(&known, path, flags, direct)?;
+                let other = (stat.device != primary_device)
+                    .then(|| (FileSystem::of_file(&fd), ops.for_device(stat.device)));
+                Ok(((fd, stat), other))
             };
             volumes.file_threads_for(path).run_unless_all_threads_hang(IoOp::Open, path, open).await
         };
-        let (id, (fd, len), other) = self.run_and_record_latency(IoOp::Open, path, opening).await?;
+        let ((fd, stat), other) = self.run_and_record_latency(IoOp::Open, path, opening).await?;
+        let id = file_identity::file_id_if_required(&stat, open_options);
         let volume = volumes.register_opened_file(path, other);
         let failed = |source| IoError::new(IoOp::Open, path, source);
         let _opening = self.io.begin_operation().map_err(failed)?;
@@ -280,7 +277,8 @@ impl RealDisk {
             None => Err(io::Error::other("the shard has ended")),
         };
         let handle = handle.map_err(failed)?;
-        Ok(RealFile::new(Rc::clone(&self.io), volume, path, handle, open_options, len).with_id(id))
+        Ok(RealFile::new(Rc::clone(&self.io), volume, path, handle, open_options, stat.len)
+            .with_id(id))
     }
 
     /// Lends `range` of `bytes` to any thread. The bytes are copied only if the lease budget is

@@ -52,13 +52,13 @@ impl FastOpenDir {
         })
     }
 
-    /// Like [`fileops::open_and_get_len`] with O_DIRECT, if the kernel can open the file without
+    /// Like [`fileops::open_and_stat`] with O_DIRECT, if the kernel can open the file without
     /// blocking. Otherwise returns `None`, without side effects.
-    pub(crate) fn open_and_get_len_if_path_cached(
+    pub(crate) fn open_and_stat_if_path_cached(
         &self,
         path: &Path,
         open_options: Open,
-    ) -> Option<Result<(OwnedFd, u64), IoError>> {
+    ) -> Option<Result<(OwnedFd, FileStat), IoError>> {
         if open_options.create_new {
             return None;
         }

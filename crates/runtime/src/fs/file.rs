@@ -361,7 +361,7 @@ impl File for RealFile {
         if let Some(len) = self.file.len_at_open.take() {
             return Ok(len);
         }
-        self.run_on_file_thread(IoOp::SetLen, len_by_fstat).await
+        self.run_on_file_thread(IoOp::SetLen, len_by_descriptor).await
     }
 
     async fn close(self) -> Result<(), IoError> {
@@ -386,7 +386,7 @@ fn check_block_alignment(at: u64, len: usize) -> io::Result<()> {
 }
 
 /// Uses the descriptor. glommio would query the path, which may refer to another file by now.
-fn len_by_fstat(fd: BorrowedFd<'_>) -> io::Result<u64> {
+fn len_by_descriptor(fd: BorrowedFd<'_>) -> io::Result<u64> {
     Ok(FileStat::read(fd)?.len)
 }
 
@@ -418,7 +418,7 @@ impl FileOpGuard {
         let once = async |at, len| self.handle().read(at, len).await;
         let current_len = async || {
             let op_guard = FileOpGuard::begin(Rc::clone(&self.file))?;
-            boxed(fd::run_on_file_thread_with_fd(op_guard, len_by_fstat)).await
+            boxed(fd::run_on_file_thread_with_fd(op_guard, len_by_descriptor)).await
         };
         Ok(match read_all(at, len, self.file.len_if_unmodified.get(), current_len, once).await? {
             FullReadData::FromOneCall(piece) => {

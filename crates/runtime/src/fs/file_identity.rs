@@ -5,21 +5,20 @@ use std::os::fd::AsFd;
 use std::path::Path;
 
 use corelog_io::{FileId, Lookup, Open};
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, makedev, statat, statx};
+use rustix::fs::{AtFlags, CWD};
 
+use super::file_stat::FileStat;
 use super::file_system::FileSystemKind;
-use super::fileops::retry_on_eintr;
 
 /// See [`corelog_io::File::id`].
-pub(super) fn file_id_if_required(fd: impl AsFd, open_options: Open) -> Option<FileId> {
-    (open_options.lock || (open_options.dsync && !open_options.short))
-        .then(|| stat_file_id(fd, Path::new("")).ok()?)?
+pub(super) fn file_id_if_required(stat: &FileStat, open_options: Open) -> Option<FileId> {
+    file_id(stat).filter(|_| open_options.lock || (open_options.dsync && !open_options.short))
 }
 
 /// See [`corelog_io::Disk::look_up`].
 pub(super) fn look_up_file_id(path: &Path) -> Lookup {
-    match stat_file_id(CWD, path).map_err(|error| error.kind()) {
-        Ok(id) => Lookup::Found(id),
+    match FileStat::read_at(CWD, path, AtFlags::empty()).map_err(|error| error.kind()) {
+        Ok(stat) => Lookup::Found(file_id(&stat)),
         Err(ErrorKind::NotFound | ErrorKind::NotADirectory) => Lookup::Missing,
         Err(_) => Lookup::Unknown,
     }
@@ -27,15 +26,12 @@ pub(super) fn look_up_file_id(path: &Path) -> Lookup {
 
 /// Returns `None` if the file system reports no creation time. An inode number alone proves
 /// nothing: ext4 reuses it at once, and FUSE may change it while the file is closed.
-fn stat_file_id(at: impl AsFd, path: &Path) -> io::Result<Option<FileId>> {
-    let fields = StatxFlags::INO | StatxFlags::BTIME;
-    let stat = retry_on_eintr(|| statx(&at, path, AtFlags::EMPTY_PATH, fields))?;
-    let (seconds, nanoseconds) = (stat.stx_btime.tv_sec, stat.stx_btime.tv_nsec);
-    Ok(StatxFlags::from_bits_retain(stat.stx_mask).contains(fields).then(|| FileId {
-        device: makedev(stat.stx_dev_major, stat.stx_dev_minor),
-        inode: stat.stx_ino,
+fn file_id(stat: &FileStat) -> Option<FileId> {
+    stat.created.map(|(seconds, nanoseconds)| FileId {
+        device: stat.device,
+        inode: stat.inode,
         created_ns: seconds.wrapping_mul(1_000_000_000).wrapping_add(nanoseconds.into()),
-    }))
+    })
 }
 
 /// What the file system reveals of a file or directory, to tell it from one that takes its path.
@@ -51,28 +47,10 @@ pub struct Identity {
 
 impl Identity {
     fn read(at: impl AsFd, path: &Path) -> io::Result<Identity> {
-        // These fields never change, so a network file system need not contact its server.
-        let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
-        match retry_on_eintr(|| statx(&at, path, flags, StatxFlags::INO | StatxFlags::BTIME)) {
-            Ok(stat) => Ok(Identity {
-                device: makedev(stat.stx_dev_major, stat.stx_dev_minor),
-                inode: stat.stx_ino,
-                created: (stat.stx_mask & StatxFlags::BTIME.bits() != 0)
-                    .then_some((stat.stx_btime.tv_sec, stat.stx_btime.tv_nsec)),
-                is_mount_point: stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT),
-            }),
-            // Old seccomp profiles refuse `statx`.
-            Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {
-                let stat = statat(&at, path, AtFlags::EMPTY_PATH)?;
-                Ok(Identity {
-                    device: stat.st_dev,
-                    inode: stat.st_ino,
-                    created: None,
-                    is_mount_point: false,
-                })
-            }
-            Err(error) => Err(error),
-        }
+        // The fields used here never change, so a network file system need not contact its server.
+        let FileStat { device, inode, created, is_mount_point, .. } =
+            FileStat::read_at(at, path, AtFlags::STATX_DONT_SYNC)?;
+        Ok(Identity { device, inode, created, is_mount_point })
     }
 
     pub(super) fn of_file(file: impl AsFd) -> io::Result<Identity> {

@@ -34,18 +34,18 @@ pub(crate) fn retry_on_eintr<T>(mut call: impl FnMut() -> rustix::io::Result<T>)
     }
 }
 
-/// Opens `path` as [`corelog_io::Disk::open`] specifies, and also returns the file's length.
+/// Opens `path` as [`corelog_io::Disk::open`] specifies, and also returns the file's attributes.
 /// `direct` adds O_DIRECT.
 ///
 /// The flock is taken on the same open file description that all I/O goes through
 /// (`glommio/fd.rs`). A write that a killed process left in flight therefore keeps the description,
 /// and with it the lock, until the write has completed.
-pub(crate) fn open_and_get_len(
+pub(crate) fn open_and_stat(
     known: &KnownDirs,
     path: &Path,
     open_options: Open,
     direct: bool,
-) -> Result<(OwnedFd, u64), IoError> {
+) -> Result<(OwnedFd, FileStat), IoError> {
     let is_for_writing = open_options.write || open_options.create_new;
     let entry = if is_for_writing { known.entry(path) } else { known.entry_for_reading(path) };
     let fd = entry
@@ -69,14 +69,14 @@ pub(crate) fn open_flags(open_options: Open, direct: bool) -> OFlags {
     flags
 }
 
-/// The second half of [`open_and_get_len`]: checks that `fd` is a regular file, clears NONBLOCK,
+/// The second half of [`open_and_stat`]: checks that `fd` is a regular file, clears NONBLOCK,
 /// and takes the lock if requested.
 pub(crate) fn validate_and_lock_opened_file(
     fd: OwnedFd,
     path: &Path,
     open_options: Open,
     direct: bool,
-) -> Result<(OwnedFd, u64), IoError> {
+) -> Result<(OwnedFd, FileStat), IoError> {
     let failed = |source: io::Error| IoError::new(IoOp::Open, path, source);
     let stat = FileStat::read(&fd).map_err(failed)?;
     if stat.file_type != FileType::RegularFile {
@@ -88,7 +88,7 @@ pub(crate) fn validate_and_lock_opened_file(
         retry_on_eintr(|| rustix::fs::flock(&fd, FlockOperation::NonBlockingLockExclusive))
             .map_err(|source| IoError::new(IoOp::Lock, path, source))?;
     }
-    Ok((fd, stat.len))
+    Ok((fd, stat))
 }
 
 /// Reserves the bytes `from..len`, and extends the file to `len` if it is shorter.
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn a_dsync_file_is_opened_with_o_dsync_not_o_sync() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let (fd, _) = open_and_get_len(
+        let (fd, _) = open_and_stat(
             &KnownDirs::default(),
             file.path(),
             Open { write: true, dsync: true, ..Open::default() },

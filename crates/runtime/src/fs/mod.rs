@@ -14,7 +14,7 @@
 //! | `inflight` | counts operations in flight |
 //! | `file_threads`, `fileops`, `fd` | the thread pool and its blocking calls |
 //! | `file_identity` | checks whether a path still refers to the same file |
-//! | `file_stat` | reads the attributes of an open file, without its timestamps |
+//! | `file_stat` | reads the attributes of a file, without the times of its last change |
 //! | `subvolume` | distinguishes a btrfs snapshot from its source |
 //! | `known_dirs`, `proven_entry` | refuse a directory that is not the one that was opened |
 //! | `fast_open` | opens and closes files on the shard when that cannot block |

@@ -50,21 +50,20 @@ const OPEN_WITH_LOCK: Open =
 #[test]
 fn a_cached_file_is_opened_and_locked_on_the_fast_path() {
     let (_dir, fast_open_dir, file) = dir_with_file();
-    let opened = fast_open_dir
-        .open_and_get_len_if_path_cached(&file, OPEN_WITH_LOCK)
-        .expect("it is in memory");
-    let (fd, len) = opened.expect("nothing is wrong with it");
-    assert_eq!(len, 5);
+    let opened =
+        fast_open_dir.open_and_stat_if_path_cached(&file, OPEN_WITH_LOCK).expect("it is in memory");
+    let (fd, stat) = opened.expect("nothing is wrong with it");
+    assert_eq!(stat.len, 5);
     let flags = rustix::fs::fcntl_getfl(&fd).expect("it is open");
     assert!(flags.contains(OFlags::DIRECT | OFlags::RDWR) && !flags.contains(OFlags::NONBLOCK));
     let second = fast_open_dir
-        .open_and_get_len_if_path_cached(&file, OPEN_WITH_LOCK)
+        .open_and_stat_if_path_cached(&file, OPEN_WITH_LOCK)
         .expect("it is in memory")
         .expect_err("it is locked");
     assert_eq!(second.op, IoOp::Lock);
     drop(fd);
     fast_open_dir
-        .open_and_get_len_if_path_cached(&file, OPEN_WITH_LOCK)
+        .open_and_stat_if_path_cached(&file, OPEN_WITH_LOCK)
         .expect("it is in memory")
         .expect("it is free again");
 }
@@ -74,18 +73,18 @@ fn fast_open_declines_new_files_missing_files_symlinks_and_paths_outside_its_dir
     let (dir, fast_open_dir, file) = dir_with_file();
     let new = Open { create_new: true, ..OPEN_WITH_LOCK };
     assert!(
-        fast_open_dir.open_and_get_len_if_path_cached(&dir.path().join("b"), new).is_none()
+        fast_open_dir.open_and_stat_if_path_cached(&dir.path().join("b"), new).is_none()
             && !dir.path().join("b").exists()
     );
     assert!(
         fast_open_dir
-            .open_and_get_len_if_path_cached(&dir.path().join("absent"), OPEN_WITH_LOCK)
+            .open_and_stat_if_path_cached(&dir.path().join("absent"), OPEN_WITH_LOCK)
             .is_none()
     );
     let link = dir.path().join("link");
     symlink(&file, &link).expect("it is new");
     assert!(
-        fast_open_dir.open_and_get_len_if_path_cached(&link, OPEN_WITH_LOCK).is_none(),
+        fast_open_dir.open_and_stat_if_path_cached(&link, OPEN_WITH_LOCK).is_none(),
         "a link to a file"
     );
     // Link into /proc, which is always a different file system and needs no disk access.
@@ -93,11 +92,11 @@ fn fast_open_declines_new_files_missing_files_symlinks_and_paths_outside_its_dir
     symlink("/proc/self", &out).expect("it is new");
     let read = Open { write: false, lock: false, ..OPEN_WITH_LOCK };
     assert!(
-        fast_open_dir.open_and_get_len_if_path_cached(&out.join("status"), read).is_none(),
+        fast_open_dir.open_and_stat_if_path_cached(&out.join("status"), read).is_none(),
         "another file system"
     );
     assert!(
-        fast_open_dir.open_and_get_len_if_path_cached(Path::new("/etc/passwd"), read).is_none(),
+        fast_open_dir.open_and_stat_if_path_cached(Path::new("/etc/passwd"), read).is_none(),
         "elsewhere"
     );
     assert!(FastOpenDir::try_new(Path::new("/proc/self")).is_none());
