@@ -15,7 +15,6 @@ const PATHS_ALLOWED_TO_READ_FILE_LENGTH: &[&str] = &[
     "dir/segment.rs",       // an existing file may be reused for a new segment if it is empty
     "segment/index/load.rs", // bounds the read of an index, which is only a hint
     "dir/manifest_copy.rs", // bounds the read of a record that has its own checksum
-    "partition/checkpoint.rs", // an index that must be empty is truncated only if it is not
 ];
 
 /// Calls that the simulator cannot intercept, as token patterns.

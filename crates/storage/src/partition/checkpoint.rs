@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_format::{Mark, UNINDEXED_SEGMENT_BYTES_MAX, index_file_name};
+use corelog_format::{Mark, index_file_name};
 use corelog_io::task::boxed;
 use corelog_io::{Clock, File, IoError, Open, Platform};
 
@@ -17,7 +17,7 @@ use crate::dir::manifest::{ManifestBounds, ManifestState};
 use crate::notice::Notice;
 use crate::resources::scheduler::IoClass;
 use crate::resources::{BytesOf, FileOf};
-use crate::segment::index::{self, IndexWrite, SparseIndex};
+use crate::segment::index::{self, IndexFileChange, IndexWrite, SparseIndex};
 use crate::segment::set::index_path;
 use crate::signal::Signal;
 
@@ -272,21 +272,27 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
         result
     }
 
-    /// Whether the active segment has batches, but so few bytes that its index file stays empty.
-    pub(super) fn keeps_index_file_empty(&self) -> bool {
-        (1..=UNINDEXED_SEGMENT_BYTES_MAX).contains(&self.appender.borrow().appended_end().position)
-            && !self.view.active_index.borrow().has_saved_entries()
+    /// What the index file of the active segment needs, if anything.
+    pub(super) fn active_index_file_change(&self) -> Option<IndexFileChange> {
+        let segment_bytes = self.appender.borrow().appended_end().position;
+        self.view.active_index.borrow().change_for_active_file(segment_bytes)
     }
 
     /// Brings the index file of the active segment up to date.
     async fn save_active_index(&self, durability: Durability) -> Result<(), IoError> {
         let active = self.view.segments.borrow().active_base_offset();
-        if self.keeps_index_file_empty() {
-            return boxed(self.files.write_empty_index(active)).await;
-        }
-        let write = self.view.active_index.borrow().prepare_write(|len| self.shared.alloc(len));
-        let Some(write) = write else { return Ok(()) };
-        let entries = boxed(self.files.write_index(active, write, durability)).await?;
+        let entries = match self.active_index_file_change() {
+            None => return Ok(()),
+            Some(IndexFileChange::Empty) => {
+                boxed(self.files.empty_index(active)).await.map(|()| 0)?
+            }
+            Some(IndexFileChange::WriteEntries) => {
+                let alloc = |len| self.shared.alloc(len);
+                let write = self.view.active_index.borrow().prepare_write(alloc);
+                let Some(write) = write else { return Ok(()) };
+                boxed(self.files.write_index(active, write, durability)).await?
+            }
+        };
         // A roll may have replaced the index with that of the next segment meanwhile.
         if self.view.segments.borrow().active_base_offset() == active {
             self.view.active_index.borrow_mut().mark_saved(entries);
@@ -345,11 +351,9 @@ impl<P: Platform> LogFiles<P> {
     }
 
     /// Creates the index file of `segment`, or removes what an earlier log has left in it.
-    async fn write_empty_index(&self, segment: u64) -> Result<(), IoError> {
+    async fn empty_index(&self, segment: u64) -> Result<(), IoError> {
         let file = self.open_or_create_index(segment).await?;
-        if file.len().await? > 0 {
-            file.set_len(0).await?;
-        }
+        file.set_len(0).await?;
         file.close().await
     }
 

@@ -85,8 +85,7 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
         appender.allocated_bytes() == end.position
             && appender.durable_end() == end
             && self.files.checkpoints.stored_mark() == end
-            && (!self.view.active_index.borrow().has_unsaved_changes()
-                || self.keeps_index_file_empty())
+            && self.active_index_file_change().is_none()
     }
 
     /// Opens and locks the active segment's file again.

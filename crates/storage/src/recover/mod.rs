@@ -248,7 +248,11 @@ async fn run_recovery_round<P: Platform>(
     Ok(Some(OpenedLog {
         segment_base_offsets: outcome.segment_base_offsets,
         end: outcome.bounds.durable_mark,
-        active_index: continued.index,
+        // An empty segment may have been created again, without its index file.
+        active_index: match outcome.bounds.durable_mark.position {
+            0 => SparseIndex::default(),
+            _ => continued.index,
+        },
         active_file: executor.active_segment.take().map(|active| active.file),
         partial_last_block: continued.partial_last_block,
         manifest: executor.manifest.take().unwrap_or(ManifestState::new(outcome.bounds)),

@@ -40,7 +40,7 @@ pub(crate) async fn load<F: File>(
         }
         at += READ_CHUNK_BYTES as u64;
     }
-    Some(builder.into_index())
+    Some(SparseIndex { is_file_empty: len == 0, ..builder.into_index() })
 }
 
 /// Builds an index of at most `max_entries` entries, doubling the interval between entries whenever

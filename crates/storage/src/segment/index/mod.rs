@@ -7,7 +7,7 @@
 
 mod load;
 
-use corelog_format::{INDEX_ENTRY_LEN, IndexEntry};
+use corelog_format::{INDEX_ENTRY_LEN, IndexEntry, UNINDEXED_SEGMENT_BYTES_MAX};
 use corelog_io::{Buf, File, IoError, align_down, align_up};
 
 pub(crate) use load::{OPEN_OPTIONS, load};
@@ -25,6 +25,17 @@ pub(crate) struct SparseIndex {
     /// Whether the file still holds entries that were removed in memory. The next write truncates
     /// them.
     file_has_stale_entries: bool,
+    /// Whether the file is known to exist and to be empty.
+    is_file_empty: bool,
+}
+
+/// A change that the index file of an active segment needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IndexFileChange {
+    /// Create the file, or remove what it holds. The segment is too short to need an index.
+    Empty,
+    /// Perform [`SparseIndex::prepare_write`].
+    WriteEntries,
 }
 
 impl SparseIndex {
@@ -96,13 +107,16 @@ impl SparseIndex {
         self.entries.len() - self.saved_entries
     }
 
-    /// Whether any entry is known to be in the file.
-    pub(crate) fn has_saved_entries(&self) -> bool {
-        self.saved_entries > 0
+    /// What the file needs while its segment is active and has `segment_bytes`, if anything.
+    pub(crate) fn change_for_active_file(&self, segment_bytes: u64) -> Option<IndexFileChange> {
+        if (1..=UNINDEXED_SEGMENT_BYTES_MAX).contains(&segment_bytes) && self.saved_entries == 0 {
+            return (!self.is_file_empty).then_some(IndexFileChange::Empty);
+        }
+        self.has_unsaved_changes().then_some(IndexFileChange::WriteEntries)
     }
 
     /// Whether [`SparseIndex::prepare_write`] has anything to write.
-    pub(crate) fn has_unsaved_changes(&self) -> bool {
+    fn has_unsaved_changes(&self) -> bool {
         self.saved_entries < self.entries.len()
             || (self.file_has_stale_entries && !self.entries.is_empty())
     }
@@ -135,9 +149,11 @@ impl SparseIndex {
         })
     }
 
+    /// Records that the file now holds exactly the first `entries` entries.
     pub(crate) fn mark_saved(&mut self, entries: usize) {
         self.saved_entries = self.saved_entries.max(entries.min(self.entries.len()));
         self.file_has_stale_entries &= entries != self.entries.len();
+        self.is_file_empty = entries == 0;
     }
 }
 
@@ -240,6 +256,18 @@ mod tests {
         assert!(!index.has_unsaved_changes());
         index.record_batch(entry(1), 65536);
         assert!(index.has_unsaved_changes());
+    }
+
+    #[test]
+    fn a_short_active_segment_needs_its_file_emptied_once_unless_that_holds_its_entry() {
+        let mut index = SparseIndex::default();
+        assert_eq!(index.change_for_active_file(0), None);
+        index.record_batch(entry(0), 65536);
+        assert_eq!(index.change_for_active_file(4096), Some(IndexFileChange::Empty));
+        index.mark_saved(0);
+        assert_eq!(index.change_for_active_file(4096), None);
+        assert_eq!(index.change_for_active_file(4097), Some(IndexFileChange::WriteEntries));
+        assert_eq!(parse(&encode(&[entry(0)])).change_for_active_file(4096), None);
     }
 
     #[test]

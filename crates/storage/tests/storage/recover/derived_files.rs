@@ -29,11 +29,9 @@ fn files_ending_with(sim: &Sim, ending: &str) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Asserts that every index matches its segment: it has one entry per index step, and each entry
-/// points to the start of a batch. That of a short active segment may be empty instead.
+/// points to the start of a batch.
 fn check_indexes(sim: &Sim, config: &LogConfig) {
-    let segments = files_ending_with(sim, ".log");
-    let active = segments.keys().last().cloned();
-    for (path, bytes) in segments {
+    for (path, bytes) in files_ending_with(sim, ".log") {
         let mut expected = Vec::new();
         let mut due = 0;
         for step in scan(&bytes, 0, Expect::default()) {
@@ -48,10 +46,7 @@ fn check_indexes(sim: &Sim, config: &LogConfig) {
         let found: Vec<IndexEntry> =
             index.chunks_exact(24).map(|raw| IndexEntry::decode(raw.try_into().unwrap())).collect();
         assert_eq!(index.len() % 24, 0, "{}", path.display());
-        let may_be_empty = Some(&path) == active.as_ref() && bytes.len() <= 4096;
-        if !(may_be_empty && found.is_empty()) {
-            assert_eq!(found, expected, "{}", path.display());
-        }
+        assert_eq!(found, expected, "{}", path.display());
     }
 }
 
@@ -417,8 +412,43 @@ fn index_entries_beyond_the_end_of_the_log_are_removed() {
                     check_lookups(&log, &left, &mut Rng::new(file_len)).await;
                     log.close().await.unwrap();
                 });
-                check_indexes(&sim, &config);
+                // Without a whole batch no entry is left, and a segment this short gets none.
+                match whole {
+                    0 => assert_eq!(sim.disk().contents(index_file(0)).unwrap(), [0_u8; 0]),
+                    _ => check_indexes(&sim, &config),
+                }
             }
         }
+    }
+}
+
+#[test]
+fn a_segment_that_recovery_creates_again_gets_its_index_file_again() {
+    let sim = Sim::new(11);
+    sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[100]));
+    sim.disk().put(log_file(1), &[]).unwrap();
+    sim.disk().put(index_file(1), &[]).unwrap();
+    sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[100]));
+    assert_eq!(segment_offsets(&sim), [0, 1]);
+    assert_eq!(sim.disk().contents(index_file(1)).unwrap(), [0_u8; 0]);
+}
+
+#[test]
+fn the_empty_index_of_a_short_segment_is_stored_once() {
+    let sim = Sim::new(10);
+    for (round, expected_opens) in [(0, 2), (1, 1)] {
+        let opens = Fault::delay(Duration::ZERO).of(IoOp::Open).on(".index").for_ever();
+        let opens = sim.disk().inject(opens);
+        sim.run(async {
+            let log = open(sim.platform(), LogConfig::default()).await;
+            for tag in 0..4 {
+                append_and_flush(&log, &batch(4 * round + tag, &[10]), Ack::Durable).await;
+                sim.clock().sleep(Duration::from_secs(2)).await;
+            }
+            log.close().await.unwrap();
+        });
+        assert_eq!(sim.disk().contents(index_file(0)).unwrap(), [0_u8; 0]);
+        assert_eq!(sim.disk().hits(opens), expected_opens, "round {round}");
+        sim.disk().lift(opens);
     }
 }
