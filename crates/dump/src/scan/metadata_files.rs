@@ -238,6 +238,7 @@ pub(crate) fn is_partition_dir_lost(dir: &Path) -> bool {
         | PartitionDirEntry::Offsets
         | PartitionDirEntry::OffsetsTemporary
         | PartitionDirEntry::OffsetsPartial
+        | PartitionDirEntry::OffsetsLowering
         | PartitionDirEntry::TruncateIntent
         | PartitionDirEntry::SegmentCopyIntent
         | PartitionDirEntry::Temporary

@@ -398,6 +398,7 @@ impl Discovery {
                 | PartitionDirEntry::Offsets
                 | PartitionDirEntry::OffsetsTemporary
                 | PartitionDirEntry::OffsetsPartial
+                | PartitionDirEntry::OffsetsLowering
                 | PartitionDirEntry::AcceptLoss
                 | PartitionDirEntry::TruncateIntent
                 | PartitionDirEntry::SegmentCopyIntent
@@ -480,6 +481,7 @@ fn has_partition_files(dir: &Path) -> Result<bool, Failure> {
             | PartitionDirEntry::Offsets
             | PartitionDirEntry::OffsetsTemporary
             | PartitionDirEntry::OffsetsPartial
+            | PartitionDirEntry::OffsetsLowering
             | PartitionDirEntry::TruncateIntent
             | PartitionDirEntry::SegmentCopyIntent
             | PartitionDirEntry::Quarantine

@@ -325,6 +325,7 @@ fn remove_partition_files_in_place(dir: &Path) -> Result<(), IoError> {
         | PartitionDirEntry::Offsets
         | PartitionDirEntry::OffsetsTemporary
         | PartitionDirEntry::OffsetsPartial
+        | PartitionDirEntry::OffsetsLowering
         | PartitionDirEntry::AcceptLoss
         | PartitionDirEntry::TruncateIntent
         | PartitionDirEntry::SegmentCopyIntent

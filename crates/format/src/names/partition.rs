@@ -23,6 +23,8 @@ pub const CONSUMER_OFFSETS_FILE: &str = "consumer_offsets";
 pub const CONSUMER_OFFSETS_TEMPORARY_FILE: &str = "consumer_offsets.tmp";
 /// Records that [`CONSUMER_OFFSETS_FILE`] lacks offsets which the bucket has yet to restore.
 pub const PARTIAL_OFFSETS_FILE: &str = "consumer_offsets.partial";
+/// Records that the offsets in [`CONSUMER_OFFSETS_FILE`] are being lowered, and may not be durable.
+pub const LOWERING_OFFSETS_FILE: &str = "consumer_offsets.lowering";
 /// Records that a truncation or a reset has begun.
 pub const TRUNCATE_INTENT_FILE: &str = "cut.tmp";
 /// Records that the last segment is being replaced by a copy.
@@ -98,6 +100,8 @@ pub enum PartitionDirEntry {
     OffsetsTemporary,
     /// [`PARTIAL_OFFSETS_FILE`].
     OffsetsPartial,
+    /// [`LOWERING_OFFSETS_FILE`].
+    OffsetsLowering,
     /// [`ACCEPT_LOSS`].
     AcceptLoss,
     /// [`TRUNCATE_INTENT_FILE`].
@@ -130,6 +134,7 @@ impl PartitionDirEntry {
             CONSUMER_OFFSETS_FILE => Self::Offsets,
             CONSUMER_OFFSETS_TEMPORARY_FILE => Self::OffsetsTemporary,
             PARTIAL_OFFSETS_FILE => Self::OffsetsPartial,
+            LOWERING_OFFSETS_FILE => Self::OffsetsLowering,
             ACCEPT_LOSS => Self::AcceptLoss,
             TRUNCATE_INTENT_FILE => Self::TruncateIntent,
             SEGMENT_COPY_INTENT_FILE => Self::SegmentCopyIntent,

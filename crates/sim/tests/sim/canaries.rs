@@ -99,8 +99,9 @@ fn deleting_a_trimmed_segment_before_the_new_start_offset_is_durable_is_caught()
 
 #[test]
 fn acknowledging_an_exact_trim_while_its_start_is_only_in_memory_is_caught() {
-    let failure = first_failure(Canary::UnstoredStart);
-    assert!(failure.violation.contains("but it began at"), "{failure}");
+    first_failure_in(Scenario::Storage, Canary::UnstoredStart, |failure| {
+        failure.violation.contains("but it began at")
+    });
 }
 
 #[test]

@@ -41,8 +41,6 @@ pub(crate) struct OffsetsFileState {
     /// If slot B is blank, the number of entries that slot A had at startup. Releases up to 0.1.4
     /// left slot B unallocated, so writing it may fail on a full disk.
     first_slot_entry_count_if_second_blank: Option<usize>,
-    /// The highest offset in the older slot at startup, to which a power cut may still go back.
-    pub(super) highest_offset_in_older_slot: Option<u64>,
 }
 
 /// The result of loading the consumer offsets from a partition's directory.
@@ -87,6 +85,8 @@ pub(crate) struct OffsetFilePresence {
     pub(crate) has_temporary_file: bool,
     /// Whether [`INCOMPLETE_OFFSETS_MARKER`] exists.
     pub(crate) has_incomplete_offsets_marker: bool,
+    /// Whether [`names::LOWERING_OFFSETS_FILE`] exists.
+    pub(crate) has_lowering_marker: bool,
     /// Whether [`IGGY_OFFSETS_DIR`] exists.
     pub(crate) has_iggy_dir: bool,
 }
@@ -99,6 +99,7 @@ impl OffsetFilePresence {
         has_offsets_file: true,
         has_temporary_file: false,
         has_incomplete_offsets_marker: false,
+        has_lowering_marker: false,
         has_iggy_dir: true,
     };
 }
@@ -129,7 +130,6 @@ pub(crate) async fn load_offsets<P: Platform>(
                 let is_blank = bytes.iter().flatten().skip(slot_len).all(|byte| *byte == 0);
                 let slot_len = if listed.has_temporary_file { 0 } else { slot_len };
                 offsets_file = OffsetsFileState {
-                    highest_offset_in_older_slot: highest_offset(bytes.as_deref(), slot.other()),
                     last_write_sequence: stored.sequence,
                     next_slot: slot.other(),
                     slot_len,
@@ -163,12 +163,6 @@ pub(crate) async fn load_offsets<P: Platform>(
         file: offsets_file,
         is_damaged,
     }
-}
-
-fn highest_offset(file: Option<&[u8]>, slot: Slot) -> Option<u64> {
-    let (a, b) = file?.split_at(file?.len() / 2);
-    let (table, ..) = OffsetTable::pick(&if slot == Slot::A { a } else { b }.repeat(2)).ok()??;
-    table.entries.iter().map(|entry| entry.offset).max()
 }
 
 /// The bytes of [`CONSUMERS_FILE`], if it exists.

@@ -45,6 +45,20 @@ pub(crate) enum OffsetsReadiness {
     Unreadable,
 }
 
+/// The progress of lowering offsets that are beyond the end of the log.
+///
+/// A later process cannot tell lowered offsets from durable ones, and after a failed sync no other sync
+/// proves anything. So a marker file exists from before their store until it has succeeded. The marker
+/// needs no sync: after a power cut, whatever is readable is durable.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Lowering {
+    #[default]
+    NotNeeded,
+    Needed,
+    /// The marker exists. Only a new file makes the offsets durable.
+    Begun,
+}
+
 /// Whether an operation has changed any offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OffsetsChange {
@@ -77,6 +91,7 @@ struct OffsetsState {
     groups: KnownGroups,
     /// Whether the marker file [`INCOMPLETE_OFFSETS_MARKER`] exists.
     has_incomplete_offsets_marker: bool,
+    lowering: Lowering,
     /// The sequence numbers of the last change and of the last durable change.
     last_change_sequence: u64,
     last_durable_sequence: u64,
@@ -106,6 +121,9 @@ impl ConsumerOffsets {
             ..OffsetsState::default()
         };
         state.has_incomplete_offsets_marker = listed.has_incomplete_offsets_marker;
+        if listed.has_lowering_marker {
+            state.lowering = Lowering::Begun;
+        }
         let readiness = state.apply_loaded(loaded);
         let state = RefCell::new(state);
         (
@@ -233,11 +251,7 @@ impl OffsetsState {
                 self.lowest_durable_offset = None;
                 (Vec::new(), false)
             }
-            // That process may have been lowering them.
-            LoadedOffsets::Stored(entries) => {
-                let older = self.file.highest_offset_in_older_slot;
-                (entries, older >= Some(self.log_end_offset_at_open))
-            }
+            LoadedOffsets::Stored(entries) => (entries, self.lowering == Lowering::Begun),
             LoadedOffsets::ImportedFromIggy(entries) => (entries, true),
             LoadedOffsets::Unreadable(error) | LoadedOffsets::NewerFormat(error) => {
                 self.read_failure =
@@ -252,7 +266,10 @@ impl OffsetsState {
             if let Some(last) = self.log_end_offset_at_open.checked_sub(1) {
                 self.offsets.insert(ConsumerKey::from(&entry), entry.offset.min(last));
             }
-            must_store |= entry.offset >= self.log_end_offset_at_open;
+            if entry.offset >= self.log_end_offset_at_open {
+                must_store = true;
+                self.lowering = self.lowering.max(Lowering::Needed);
+            }
         }
         self.last_change_sequence =
             self.last_durable_sequence + u64::from(must_store || !is_known_durable);

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_format::names::LOWERING_OFFSETS_FILE;
 use corelog_format::{ConsumerKind, OffsetEntry, OffsetTable};
 use corelog_io::task::boxed;
 use corelog_io::{Clock, IoError, Platform};
@@ -13,7 +14,8 @@ use corelog_io::{Clock, IoError, Platform};
 use super::file::{OnUnreadable, read_offsets_file};
 use super::lookup::UndoableCommit;
 use super::{
-    ConsumerOffsets, INCOMPLETE_OFFSETS_MARKER, OffsetError, OffsetsFileState, OffsetsState,
+    ConsumerOffsets, INCOMPLETE_OFFSETS_MARKER, Lowering, OffsetError, OffsetsFileState,
+    OffsetsState,
 };
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
@@ -298,8 +300,21 @@ impl<O: PartitionWithOffsets> OffsetWriter<O> {
             boxed(dir.create_marker_file(INCOMPLETE_OFFSETS_MARKER)).await?;
             state.borrow_mut().has_incomplete_offsets_marker = true;
         }
+        let lowering = state.borrow().lowering;
+        match lowering {
+            Lowering::NotNeeded => {}
+            Lowering::Needed => {
+                boxed(dir.touch(LOWERING_OFFSETS_FILE)).await?;
+                state.borrow_mut().lowering = Lowering::Begun;
+            }
+            Lowering::Begun => self.file.recreate_on_next_store(),
+        }
         let is_awaited = !state.borrow().sync_waiters_by_change_sequence.is_empty();
         self.file.store(dir, is_awaited.then(|| self.owner.resources()), entries).await?;
+        if lowering != Lowering::NotNeeded {
+            boxed(dir.remove_incomplete_file(LOWERING_OFFSETS_FILE)).await;
+            state.borrow_mut().lowering = Lowering::NotNeeded;
+        }
         if is_marked && !is_partial {
             dir.remove(INCOMPLETE_OFFSETS_MARKER).await?;
             dir.sync().await?;

@@ -286,8 +286,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         let inner = Self::build_inner(shared, location, config, initial, consumers);
         inner.files.awaits_consumer_offset_restore.set(restore == RestoreAction::AwaitRestore);
         let is_poisoned = inner.appender.borrow().fault().is_some();
-        let was_truncated = inner.files.truncation.timestamp > 0;
-        match startup_offsets::store_action(readiness, is_poisoned, was_truncated) {
+        match startup_offsets::store_action(readiness, is_poisoned) {
             StoreAction::Soon => inner.store_offsets_soon(),
             StoreAction::Now => {
                 if let Err(error) = inner.store_offsets_now().await {

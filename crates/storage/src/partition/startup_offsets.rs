@@ -64,14 +64,8 @@ pub(super) enum StoreAction {
     Skip,
 }
 
-pub(super) fn store_action(
-    readiness: OffsetsReadiness,
-    is_poisoned: bool,
-    was_truncated: bool,
-) -> StoreAction {
+pub(super) fn store_action(readiness: OffsetsReadiness, is_poisoned: bool) -> StoreAction {
     match readiness {
-        // A process may have died just after it had replaced the file to lower them.
-        OffsetsReadiness::Ready if was_truncated && !is_poisoned => StoreAction::Now,
         OffsetsReadiness::Ready | OffsetsReadiness::Unreadable => StoreAction::Soon,
         OffsetsReadiness::MustStore if is_poisoned => StoreAction::Skip,
         OffsetsReadiness::MustStore => StoreAction::Now,
@@ -126,11 +120,9 @@ mod tests {
             (OffsetsReadiness::Unreadable, StoreAction::Soon, StoreAction::Soon),
             (OffsetsReadiness::MustStore, StoreAction::Now, StoreAction::Skip),
         ] {
-            let actions =
-                [false, true].map(|is_poisoned| store_action(readiness, is_poisoned, false));
+            let actions = [false, true].map(|is_poisoned| store_action(readiness, is_poisoned));
             assert_eq!(actions, [if_healthy, if_poisoned], "{readiness:?}");
         }
-        assert_eq!(store_action(OffsetsReadiness::Ready, false, true), StoreAction::Now);
     }
 
     #[test]

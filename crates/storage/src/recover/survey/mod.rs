@@ -203,6 +203,7 @@ impl DirSurvey {
             | PartitionDirEntry::ManifestCopyTemporary => {}
             PartitionDirEntry::ManifestCopy => self.has_bucket_manifest_copy = true,
             PartitionDirEntry::OffsetsPartial => offset_files.has_incomplete_offsets_marker = true,
+            PartitionDirEntry::OffsetsLowering => offset_files.has_lowering_marker = true,
             PartitionDirEntry::OffsetsTemporary => offset_files.has_temporary_file = true,
             PartitionDirEntry::TruncateIntent => self.has_truncate_or_copy_intent_file = true,
             PartitionDirEntry::SegmentCopyIntent => {

@@ -1,0 +1,122 @@
+//! A consumer offset beyond the end of the log is lowered at startup. Whatever interrupts that, no
+//! power cut may bring the former offset back once there are new messages, or they count as consumed.
+
+use std::time::Duration;
+
+use crate::common::*;
+use corelog_format::names::LOWERING_OFFSETS_FILE;
+use corelog_io::sim::{Fault, Sim, errno};
+use corelog_io::{Clock, IoOp};
+use corelog_storage::Ack;
+
+const OFFSETS_FILE: &str = "consumer_offsets";
+/// Long enough for one more attempt to read the offsets, but not for their store in the background.
+const RETRY_WAIT: Duration = Duration::from_millis(1_100);
+
+/// Returns a disk whose log has lost messages up to the stored offset 39. With `replaces_file`, the
+/// next store creates a new offsets file.
+fn disk_with_offset_beyond_the_end(seed: u64, replaces_file: bool) -> Sim {
+    let sim = Sim::new(seed);
+    sim.run(async {
+        let log = log_with_messages(&sim, 3).await;
+        log.flush(Ack::Durable).await.unwrap();
+        append_and_flush(&log, &batch(3, &[100; 37]), Ack::Appended).await;
+        log.store_offset(consumer(1), 39, Ack::Durable).await.unwrap();
+    });
+    sim.disk().power_cut(seed);
+    if replaces_file {
+        sim.disk().put(default_location().dir.join("consumer_offsets.tmp"), &[]).unwrap();
+    }
+    sim
+}
+
+/// Opens the log and appends to it. Asserts that no power cut makes the new messages count as consumed.
+/// Returns whether the log had lost messages.
+fn append_and_check_power_cuts(sim: &Sim, is_unreadable_at_first: bool, context: &str) -> bool {
+    let first_new = sim.run(async {
+        if is_unreadable_at_first {
+            sim.disk()
+                .inject(Fault::fail(errno::EMFILE).of(IoOp::Open).on(OFFSETS_FILE).for_ever());
+        }
+        let log = open(sim.platform(), small_segment_config()).await;
+        sim.disk().lift_all();
+        if is_unreadable_at_first {
+            sim.clock().sleep(RETRY_WAIT).await;
+        }
+        append_and_flush(&log, &batch(4, &[10; 50]), Ack::Durable).await.base_offset
+    });
+    for cut_seed in 0..8 {
+        let after = Sim::from_image(cut_seed, &sim.disk().image_of_power_cut(cut_seed));
+        let stored = after.run(async {
+            let log = open(after.platform(), small_segment_config()).await;
+            log.consumer_offset(consumer(1)).unwrap()
+        });
+        assert_eq!(stored, Some(first_new - 1), "{context}, cut {cut_seed}");
+    }
+    assert!(sim.disk().contents(default_location().dir.join(LOWERING_OFFSETS_FILE)).is_err());
+    first_new < 40
+}
+
+/// Returns one disk for each operation of the startup that lowers the offset, with the process killed
+/// at that operation.
+fn disks_killed_at_each_operation(replaces_file: bool) -> impl Iterator<Item = (Sim, String)> {
+    (0..4).flat_map(move |seed| {
+        (1..).map_while(move |nth| {
+            let sim = disk_with_offset_beyond_the_end(seed, replaces_file);
+            sim.disk().inject(Fault::halt().from_nth(nth));
+            let opening = async { drop(open(sim.platform(), small_segment_config()).await) };
+            let is_halted = sim.run_until_halt(u64::MAX, opening).is_none();
+            sim.disk().process_kill(seed);
+            sim.disk().lift_all();
+            is_halted.then(|| (sim, format!("seed {seed}, killed at operation {nth}")))
+        })
+    })
+}
+
+fn check_every_kill(replaces_file: bool, is_unreadable_at_first: bool) {
+    let lowered = disks_killed_at_each_operation(replaces_file)
+        .filter(|(sim, context)| append_and_check_power_cuts(sim, is_unreadable_at_first, context))
+        .count();
+    assert!(lowered > 20, "only {lowered} runs had an offset to lower");
+}
+
+#[test]
+fn an_offset_that_a_killed_process_lowered_in_its_slot_stays_lowered() {
+    check_every_kill(false, false);
+}
+
+#[test]
+fn an_offset_that_a_killed_process_lowered_in_a_new_file_stays_lowered() {
+    check_every_kill(true, false);
+}
+
+#[test]
+fn an_offset_in_a_slot_stays_lowered_if_the_first_read_of_it_fails() {
+    check_every_kill(false, true);
+}
+
+#[test]
+fn an_offset_in_a_new_file_stays_lowered_if_the_first_read_of_it_fails() {
+    check_every_kill(true, true);
+}
+
+/// After a failed sync, another one proves nothing about what the killed process has written.
+#[test]
+fn an_offset_stays_lowered_after_a_kill_and_a_failed_sync() {
+    for (replaces_file, op) in [(true, IoOp::SyncDir), (false, IoOp::Sync)] {
+        let mut failed_syncs = 0;
+        for (sim, context) in disks_killed_at_each_operation(replaces_file) {
+            let path = if replaces_file { "partitions" } else { OFFSETS_FILE };
+            let fault = sim.disk().inject(Fault::fail(errno::EIO).of(op).on(path));
+            sim.run(async {
+                let _opened = try_open(sim.platform(), small_segment_config()).await;
+                sim.clock().sleep(RETRY_WAIT).await;
+            });
+            failed_syncs += sim.disk().hits(fault);
+            sim.disk().process_kill(1);
+            sim.disk().lift_all();
+            append_and_check_power_cuts(&sim, replaces_file, &format!("{op:?}, {context}"));
+        }
+        assert!(failed_syncs > 0, "{op:?}");
+    }
+}
