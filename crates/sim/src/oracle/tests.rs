@@ -269,6 +269,20 @@ fn an_unreported_recovery_may_begin_a_segment_below_the_known_end() {
 }
 
 #[test]
+fn an_unreported_recovery_may_skip_bytes_in_a_segment_without_an_acknowledged_batch() {
+    for (segments, end, has_skipped) in [(vec![0, 3, 90], 90, true), (vec![0, 3], 3, false)] {
+        let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+        oracle.record_crash(Crash::Kill);
+        oracle.set_segment_first_offsets(segments.into_iter().collect());
+        oracle.infer_damage_skipped_by_recovery(end, &[]);
+        let report = CorruptionReport { segment: 3, position: 0, resume_offset: Some(90) };
+        let in_newer = oracle.check_corruption_report(From::Offset(3), 0..=0, report);
+        assert_eq!(in_newer.is_ok(), has_skipped, "{end}: {in_newer:?}");
+        oracle.check_skipped_offsets(2..3).expect_err("an acknowledged batch is never skipped");
+    }
+}
+
+#[test]
 fn a_poll_may_report_damage_that_a_concurrent_trim_deletes() {
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
     oracle.record_damage(1, 300..301);
