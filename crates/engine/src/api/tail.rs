@@ -4,6 +4,7 @@ mod backwards;
 mod fetch_budget;
 mod merged;
 mod truncation;
+mod turns;
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -115,6 +116,8 @@ pub struct Tail {
     /// Limits the polls of a handle's reader.
     share: Option<FetchShare>,
     backwards: Option<Box<Backwards>>,
+    /// Set while it has one of a reader's [`turns::Turns`]. It then stops at the end of the log.
+    fetches_left_in_turn: Option<u32>,
     state: TailState,
     /// The number of consecutive retries, which determines the backoff.
     consecutive_retries: u32,
@@ -201,6 +204,7 @@ impl Tail {
             buffered: Messages::default(),
             share: None,
             backwards: None,
+            fetches_left_in_turn: None,
             state: TailState::Idle,
             consecutive_retries: 0,
             first_retry_at: None,
@@ -264,6 +268,7 @@ impl Tail {
 
     fn poll_timeout(&self) -> Duration {
         match self.at_log_end {
+            _ if self.fetches_left_in_turn.is_some() => Duration::ZERO,
             AtLogEnd::Stop => Duration::ZERO,
             AtLogEnd::WaitFor(timeout) => timeout.min(crate::limits::FOREVER),
             AtLogEnd::Wait => LONG_POLL_TIMEOUT,
@@ -370,7 +375,9 @@ impl Tail {
             self.back_off();
             return ControlFlow::Continue(());
         }
-        let stops = records.is_empty() && self.at_log_end != AtLogEnd::Wait;
+        let keeps_waiting =
+            self.at_log_end == AtLogEnd::Wait && self.fetches_left_in_turn.is_none();
+        let stops = records.is_empty() && !keeps_waiting;
         (self.consecutive_retries, self.partition_not_open_retries) = (0, 0);
         (self.buffered, self.state) = (records.into_iter(), TailState::Idle);
         if stops { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -494,7 +501,9 @@ impl Tail {
                                 return task::Poll::Ready(Ok(None));
                             }
                         }
-                        Err(PollError::Busy) if self.has_timed_out_while_busy() => {
+                        Err(PollError::Busy)
+                            if self.has_timed_out_while_busy() || self.yields_turn_if_busy() =>
+                        {
                             (self.consecutive_retries, self.state) = (0, TailState::Idle);
                             return task::Poll::Ready(Ok(None));
                         }

@@ -125,7 +125,7 @@ impl Reader {
         if mem::replace(&mut self.is_reversed, true) || self.at_log_end != AtLogEnd::Stop {
             self.refuse_reversal();
         }
-        self.tails.iter_mut().flat_map(|tails| tails.all()).for_each(Tail::reverse);
+        self.tails.iter_mut().for_each(|tails| tails.reverse());
         self
     }
 
@@ -141,8 +141,8 @@ impl Reader {
         if self.is_reversed {
             self.refuse_reversal();
         }
-        for tail in self.tails.iter_mut().flat_map(|tails| tails.all()) {
-            tail.set_at_log_end(action);
+        if let Some(tails) = &mut self.tails {
+            tails.update(|tail| tail.set_at_log_end(action));
         }
     }
 
@@ -160,8 +160,13 @@ impl Reader {
                 Err(error) => return task::Poll::Ready(Some(Err(self.fail(error)))),
             };
             self.initial = None;
-            let tails = self.tails.iter_mut().flat_map(|tails| tails.all());
-            tails.zip(states).for_each(|(tail, it)| tail.set_initial_bounds(it.bounds, it.start));
+            let mut states = states.into_iter();
+            if let Some(tails) = &mut self.tails {
+                tails.update(|tail| {
+                    let state = states.next().expect("each tail has a state");
+                    tail.set_initial_bounds(state.bounds, state.start);
+                });
+            }
         }
         let Some(tails) = &mut self.tails else {
             self.initial = self.repeated_failure();

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use corelog::internal::Counts;
-use corelog::{Ack, Engine, Limits, Poll, Topic};
+use corelog::{Ack, Engine, Limits, Poll, Topic, TopicConfig};
 use corelog_testkit::wait::until;
 use futures_lite::future::{block_on, poll_once};
 
@@ -70,6 +70,58 @@ fn a_thousand_lagging_readers_share_one_budget() {
     let before = counts(&engine).polls;
     assert_eq!(orders.read(..).count(), 60);
     assert!(counts(&engine).polls - before <= 6, "dropped readers have returned their shares");
+}
+
+fn create_carts(engine: &Engine, partitions: u32) -> Topic {
+    let config = TopicConfig { partitions, ..TopicConfig::default() };
+    engine.topic_with("shop", "carts", config).wait().unwrap().with_ack(Ack::Appended)
+}
+
+#[test]
+fn a_reader_of_many_partitions_reads_each_large_batch_from_the_device_once() {
+    let dir = fresh_dir("many_lagging_partitions");
+    let open = || builder(&dir, 1).limits(Limits::default()).open().unwrap();
+    let engine = open();
+    let carts = create_carts(&engine, 96);
+    for number in 0..96 {
+        drop(carts.partition(number).unwrap().append_all(vec![&[7; 10_000]; 100]));
+    }
+    engine.close_blocking().unwrap();
+
+    let engine = open();
+    let carts = create_carts(&engine, 96);
+    for reader in [carts.read(..), carts.read(..).follow(), carts.read(..).rev()] {
+        let before = counts(&engine).disk_read_bytes;
+        assert_eq!(reader.map(Result::unwrap).take(9600).count(), 9600);
+        let bytes = counts(&engine).disk_read_bytes - before;
+        assert!(bytes <= 96 * 1_250_000, "{bytes}");
+    }
+}
+
+#[test]
+fn neither_lagging_nor_idle_partitions_keep_a_follower_from_the_others() {
+    let engine = builder(&fresh_dir("turns_of_partitions"), 1).open().unwrap();
+    let carts = create_carts(&engine, 21);
+    let partition = |number| carts.partition(number).unwrap();
+    for number in 0..10 {
+        (0..32).for_each(|_| drop(partition(number).append(vec![7; 64 << 10])));
+    }
+    partition(20).append("last").wait().unwrap();
+    // These take so much of the budget that the follower fetches one message at a time.
+    let mut others = Vec::from_iter((0..600).map(|_| partition(20).read(..)));
+    others.iter_mut().for_each(|reader| assert!(reader.next().is_some()));
+
+    for changes_timeout in [false, true] {
+        let mut follower = carts.read(..);
+        let mut partitions = Vec::new();
+        for number in 0..321 {
+            let extra = if changes_timeout { number } else { 0 };
+            follower = follower.follow_for(Duration::from_secs(60 + extra));
+            partitions.push(follower.next().unwrap().unwrap().partition());
+        }
+        let position = partitions.iter().position(|number| *number == 20).unwrap();
+        assert!(position <= 200, "{position}, {changes_timeout}");
+    }
 }
 
 #[test]

@@ -75,6 +75,22 @@ fn a_reader_with_a_timeout_returns_even_if_its_long_polls_are_refused() {
 }
 
 #[test]
+fn a_reader_of_several_partitions_times_out_even_if_all_of_its_polls_are_refused() {
+    let engine = builder(&fresh_dir("handle_busy_partitions"), 1).open().unwrap();
+    let config = corelog::TopicConfig { partitions: 12, ..corelog::TopicConfig::default() };
+    let carts = engine.topic_with("shop", "carts", config).wait().unwrap();
+    let partitions = Vec::from_iter((0..12).map(|number| carts.partition(number).unwrap()));
+    let mut reader = carts.read(..).follow_for(Duration::from_millis(5));
+    // The reader's own requests for the offsets complete before these.
+    partitions.iter().for_each(|partition| drop(partition.offsets().wait().unwrap()));
+    let _blocked = block_shard(&engine, 0);
+    let id = partitions[0].id().unwrap();
+    let polls = std::iter::repeat_with(|| engine.client().poll(id, Poll::first()));
+    let _accepted = Vec::from_iter(polls.take_while(|poll| poll.refusal().is_none()));
+    assert!(reader.next().is_none());
+}
+
+#[test]
 fn ten_thousand_idle_tails_leave_the_limits_of_their_client_unused() {
     let engine = builder(&fresh_dir("idle_tails"), 1).open().unwrap();
     let [idle, busy] = ["idle", "busy"].map(|name| engine.topic("shop", name).unwrap());

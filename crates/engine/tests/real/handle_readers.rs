@@ -137,6 +137,26 @@ fn a_reader_and_a_consumer_cover_all_partitions_in_order_within_each() {
 }
 
 #[test]
+fn a_reader_of_many_partitions_that_is_reversed_midway_returns_each_message_once() {
+    let engine = builder(&fresh_dir("reverse_midway"), 1).open().unwrap();
+    let config = TopicConfig { partitions: 12, ..TopicConfig::default() };
+    let carts = engine.topic_with("shop", "carts", config).wait().unwrap();
+    for number in 0..12 {
+        carts.partition(number).unwrap().append_all(["cart"; 5]).wait().unwrap();
+    }
+    let all = Vec::from_iter((0..60).map(|number| (number / 5, u64::from(number % 5))));
+    for forwards in 0..60 {
+        let mut reader = carts.read(..);
+        let mut records = Vec::from_iter(reader.by_ref().take(forwards));
+        records.extend(reader.rev());
+        let records = records.into_iter().map(Result::unwrap);
+        let mut found = Vec::from_iter(records.map(|record| (record.partition(), record.offset())));
+        found.sort_unstable();
+        assert_eq!(found, all, "reversed after {forwards}");
+    }
+}
+
+#[test]
 fn a_follower_of_all_partitions_continues_after_a_timeout_and_ends_with_the_engine() {
     let (engine, _) = open_orders("follow_all_partitions");
     let (carts, partitions) = create_carts(&engine);

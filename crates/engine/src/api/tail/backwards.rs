@@ -44,6 +44,12 @@ impl Backwards {
         self.fetched.pop_back()
     }
 
+    /// Call this only when the fetched messages have been taken.
+    pub(super) fn release_memory(&mut self) {
+        self.fetched.shrink_to_fit();
+        self.share.release();
+    }
+
     pub(super) fn put_back(&mut self, record: Record) {
         self.fetched.push_back(record);
     }

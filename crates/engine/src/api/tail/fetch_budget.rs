@@ -97,6 +97,11 @@ impl FetchShare {
         is_lagging && !self.is_whole
     }
 
+    /// Whether the last fetch has left messages in the log.
+    pub(super) fn is_lagging(&self) -> bool {
+        self.is_lagging
+    }
+
     pub(super) fn release(&mut self) {
         self.hold(0);
     }

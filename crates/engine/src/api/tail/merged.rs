@@ -2,14 +2,15 @@
 //! fetches complete.
 
 use std::collections::HashSet;
-use std::mem;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use std::{iter, mem};
 
 use corelog_shard::Record;
 use futures_core::FusedStream;
 use futures_util::stream::{FuturesUnordered, StreamExt, StreamFuture};
 
+use super::turns::Turns;
 use super::{AtLogEnd, Tail, TailError};
 
 /// A message, or an error with the number of its partition.
@@ -26,7 +27,8 @@ pub(crate) struct MergedTails {
 #[derive(Default)]
 struct OtherTails {
     fetching: FuturesUnordered<StreamFuture<Tail>>,
-    /// The tails that have yet to start, or have nothing to wait for.
+    turns: Turns,
+    /// The tails that have nothing to wait for.
     stopped: Vec<Tail>,
     /// The partitions in `fetching` that have timed out since the last message.
     timed_out: HashSet<u32>,
@@ -37,19 +39,36 @@ impl MergedTails {
         match tails.len() {
             1 => MergedTails { current: tails.pop(), others: None },
             _ => {
-                let others = OtherTails { stopped: tails, ..OtherTails::default() };
+                let mut others = OtherTails::default();
+                others.turns.request(tails);
                 MergedTails { current: None, others: Some(others) }
             }
         }
     }
 
-    /// Returns all tails, to be changed. Until the first poll, they are in their original order.
-    pub(crate) fn all(&mut self) -> &mut [Tail] {
-        let Some(others) = &mut self.others else { return self.current.as_mut_slice() };
-        let fetching = mem::take(&mut others.fetching).into_iter().map(StreamFuture::into_inner);
-        others.stopped.extend(fetching.flatten().chain(self.current.take()));
+    /// Changes every tail, and lets the stopped ones try again. Until the first poll, the tails are in
+    /// their original order.
+    pub(crate) fn update(&mut self, mut change: impl FnMut(&mut Tail)) {
+        self.current.iter_mut().for_each(&mut change);
+        let Some(others) = &mut self.others else { return };
+        // A changed tail must be polled again, so it needs a new future.
+        for mut tail in
+            mem::take(&mut others.fetching).into_iter().filter_map(StreamFuture::into_inner)
+        {
+            change(&mut tail);
+            others.fetching.push(tail.into_future());
+        }
+        others.turns.request(others.stopped.drain(..));
+        others.turns.waiting().for_each(change);
         others.timed_out.clear();
-        &mut others.stopped
+    }
+
+    pub(crate) fn reverse(&mut self) {
+        self.update(Tail::reverse);
+        // What it has fetched forwards tells it where to stop, so it must not be queued and release that.
+        if let Some(others) = &mut self.others {
+            others.fetching.extend(self.current.take().map(Tail::into_future));
+        }
     }
 
     /// Returns the next message if it has been fetched already.
@@ -69,7 +88,9 @@ impl MergedTails {
                 (ready!(tail.poll_next_unpin(cx)), tail)
             }
             Some(others) => {
-                others.fetching.extend(self.current.take().map(Tail::into_future));
+                let next =
+                    self.current.take().and_then(|tail| others.turns.continue_or_queue(tail));
+                others.fetching.extend(next.map(Tail::into_future));
                 let Some((next, tail)) = ready!(others.poll_next(cx)) else {
                     return Poll::Ready(None);
                 };
@@ -86,28 +107,31 @@ impl OtherTails {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<(Result<Record, TailError>, Tail)>> {
+        self.begin_turns();
         if self.fetching.is_empty() {
             self.restart();
         }
-        while let Some((next, tail)) = ready!(self.fetching.poll_next_unpin(cx)) {
+        while let Some((next, mut tail)) = ready!(self.fetching.poll_next_unpin(cx)) {
             let never_waits = tail.at_log_end == AtLogEnd::WaitFor(Duration::ZERO);
-            match next {
-                Some(next) => {
-                    self.timed_out.clear();
-                    // A busy partition must not keep the others from being read again.
-                    if never_waits {
-                        self.restart();
-                    }
-                    return Poll::Ready(Some((next, tail)));
+            if let Some(next) = next {
+                self.timed_out.clear();
+                // A busy partition must not keep the others from being read again.
+                if never_waits {
+                    self.restart();
                 }
-                None if never_waits || tail.has_stopped() => self.stopped.push(tail),
-                None => {
-                    self.timed_out.insert(tail.partition.partition);
-                    self.fetching.push(tail.into_future());
-                    if self.timed_out.len() >= self.fetching.len() {
-                        break;
-                    }
-                }
+                return Poll::Ready(Some((next, tail)));
+            }
+            let had_turn = self.turns.end(&mut tail);
+            self.begin_turns();
+            if never_waits || tail.has_stopped() {
+                self.stopped.push(tail);
+                continue;
+            }
+            // The end of a turn is not a timeout.
+            self.timed_out.extend((!had_turn).then_some(tail.partition.partition));
+            self.fetching.push(tail.into_future());
+            if self.timed_out.len() >= self.fetching.len() {
+                break;
             }
         }
         self.timed_out.clear();
@@ -115,7 +139,12 @@ impl OtherTails {
     }
 
     fn restart(&mut self) {
-        self.fetching.extend(self.stopped.drain(..).map(Tail::into_future));
+        self.turns.request(self.stopped.drain(..));
+        self.begin_turns();
+    }
+
+    fn begin_turns(&mut self) {
+        self.fetching.extend(iter::from_fn(|| self.turns.begin_next()).map(Tail::into_future));
     }
 }
 
