@@ -3,7 +3,7 @@
 //! Writes end at a batch or block boundary, are padded with zeros, and replace zeros. A sector that
 //! missed its write therefore reads as zeros from the start of the batch to the end of the sector:
 //! it is *blank*. A batch is torn if the first part of it that fails its check overlaps a blank
-//! sector.
+//! sector, or if all that it lacks is beyond the end of the file.
 
 use std::ops::Range;
 
@@ -91,7 +91,8 @@ pub(super) fn is_torn(
             }
         }
     }
-    false
+    // The bytes beyond the end of the file were read as zeros, which may be what they should hold.
+    at == bytes.len() && stored < header.batch_length
 }
 
 /// The frame at the start of `bytes`, if its stated length fits.

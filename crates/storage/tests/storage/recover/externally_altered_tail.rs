@@ -127,6 +127,14 @@ fn a_file_length_that_no_crash_can_cause_counts_as_externally_altered() {
 }
 
 #[test]
+fn a_file_that_a_crash_has_left_too_short_counts_as_torn_even_if_only_zeros_are_missing() {
+    let killed = KilledPartition::new(false, 600, &[b"a", &[0; 9000]]);
+    for len in (1024..killed.last_batch_end).step_by(512) {
+        assert!(!killed.is_quarantined_as_altered(|log| log.truncate(len)), "{len}");
+    }
+}
+
+#[test]
 fn a_missing_segment_or_an_unexpected_later_one_counts_as_externally_altered() {
     let killed = KilledPartition::new(true, 600, &[b"a"]);
     let sim = Sim::new(1);
