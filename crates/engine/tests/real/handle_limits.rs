@@ -82,7 +82,7 @@ fn a_reader_of_several_partitions_times_out_even_if_all_of_its_polls_are_refused
     let partitions = Vec::from_iter((0..12).map(|number| carts.partition(number).unwrap()));
     let mut reader = carts.read(..).follow_for(Duration::from_millis(5));
     // The reader's own requests for the offsets complete before these.
-    partitions.iter().for_each(|partition| drop(partition.offsets().wait().unwrap()));
+    partitions.iter().for_each(|partition| assert_eq!(partition.offsets().wait().unwrap(), 0..0));
     let _blocked = block_shard(&engine, 0);
     let id = partitions[0].id().unwrap();
     let polls = std::iter::repeat_with(|| engine.client().poll(id, Poll::first()));
