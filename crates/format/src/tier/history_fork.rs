@@ -59,6 +59,12 @@ pub fn restore_key(incarnation: u64, offset: u64, generation: u64) -> String {
     format!("{incarnation}/restored-{offset}-{generation}")
 }
 
+/// The key of the empty object that records a rebuild of the manifest in `generation`. Like a restore,
+/// a rebuild may list uploads of any earlier generation, but it gives none up.
+pub fn rebuild_key(incarnation: u64, generation: u64) -> String {
+    restore_key(incarnation, u64::MAX, generation)
+}
+
 /// The offset and generation in a key made by [`restore_key`].
 pub fn parse_restore_key(key: &str) -> Option<(u64, u64)> {
     let (offset, generation) = key.split_once("/restored-")?.1.split_once('-')?;

@@ -17,7 +17,7 @@ pub use catalog::{CATALOG_KEY, Owner, RemoteCatalog, RemotePartition};
 pub use envelope::ObjectError;
 pub use garbage::{Garbage, garbage_key};
 pub use history_fork::{
-    Fork, is_kept_manifest_key, kept_manifest_key, parse_restore_key, restore_key,
+    Fork, is_kept_manifest_key, kept_manifest_key, parse_restore_key, rebuild_key, restore_key,
 };
 pub use local_records::{Origin, SavedCatalog};
 pub use manifest::{

@@ -92,7 +92,7 @@ pub(crate) struct ObjectListing {
     /// The highest generation of a former history's manifest that is damaged. Its segments are
     /// unknown, so any object up to that generation may belong to it.
     max_generation_of_damaged_former_manifests: Option<u64>,
-    /// The offset and generation of each restore.
+    /// The offset and generation of each restore, and of each rebuild of the manifest.
     restore_offsets_and_generations: Vec<(u64, u64)>,
     /// The offset below which the log was evicted. Below it, objects of any generation count as
     /// part of the log, because an earlier rebuild of the manifest may have listed older uploads.
@@ -171,12 +171,15 @@ impl ObjectListing {
     }
 
     /// Returns the log objects from offset `end` on that an owner of `generation` or later has
-    /// uploaded. Below `evicted_end`, any generation is accepted.
+    /// uploaded. Any generation is accepted below `evicted_end`, and if a later owner has rebuilt the
+    /// manifest, because that rebuild has accepted any.
     pub(crate) fn log_objects_from(&self, end: u64, generation: u64) -> Vec<RemoteSegment> {
+        let was_rebuilt =
+            self.restore_offsets_and_generations.iter().any(|(_, by)| *by > generation);
         let logs = self.segment_objects().filter(|ListedObject { segment: log, kind, .. }| {
             *kind == FileKind::Log
                 && (end..OFFSET_MAX).contains(&log.base)
-                && (log.generation >= generation || log.base < self.evicted_end)
+                && (log.generation >= generation || was_rebuilt || log.base < self.evicted_end)
                 && !self.is_abandoned_by_restore(log)
         });
         let mut logs: Vec<RemoteSegment> = logs.map(|object| object.segment).collect();

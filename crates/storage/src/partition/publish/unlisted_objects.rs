@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use corelog_format::tier::{RemoteManifest, RemoteSegment};
+use bytes::Bytes;
+use corelog_format::tier::{RemoteManifest, RemoteSegment, rebuild_key};
 use corelog_io::Platform;
 use corelog_io::task::boxed;
 
@@ -60,6 +61,12 @@ impl<P: Platform> UploadRound<'_, P> {
             boxed(self.add_objects_matching_local_files(&listing, &mut all)).await?;
         }
         all.segments.retain(|segment| listed.holding(segment.base) != Some(segment));
+        // If an older manifest returns, only this record shows that these uploads were listed.
+        if let Some(generation) = self.owner_generation.filter(|_| is_lost)
+            && all.segments.iter().any(|segment| segment.generation < generation)
+        {
+            tier.store.put(&rebuild_key(stored.incarnation, generation), Bytes::new()).await?;
+        }
         (all.start, stored.last_timestamp) = (stored.start, all.last_timestamp);
         stored.segments = union_of_manifests(stored, &all);
         Ok(())

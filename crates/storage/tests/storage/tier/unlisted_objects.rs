@@ -256,6 +256,29 @@ fn a_rebuilt_bucket_manifest_reuses_the_existing_objects_of_intact_segments() {
 }
 
 #[test]
+fn a_manifest_from_before_a_rebuild_does_not_lose_the_object_of_a_missing_file() {
+    let world = TestWorld::without_eviction();
+    world.sim.run(async {
+        let model = world.create_closed_log_with_published_segments().await;
+        let mut outdated = world.bucket_manifest();
+        let unlisted = outdated.segments.split_off(1);
+        // The next generation writes a manifest without those uploads, and the one after it rebuilds.
+        outdated.generation += 1;
+        world.assert_recovers(&model).await;
+        world.remove_object(&manifest_key(3));
+        world.delete_local_file(MANIFEST_COPY_FILE);
+        world.assert_recovers(&model).await;
+        assert!(world.bucket_manifest().generation > outdated.generation);
+
+        modify_object(&world, &manifest_key(3), |bytes| *bytes = outdated.encode());
+        world.delete_local_file(MANIFEST_COPY_FILE);
+        world.sim.disk().delete(log_file(unlisted[0].base)).unwrap();
+        world.assert_recovers(&model).await;
+        assert_eq!(world.bucket_manifest().segments[1..], unlisted);
+    });
+}
+
+#[test]
 fn a_rebuilt_bucket_manifest_keeps_the_objects_that_follow_a_missing_or_damaged_one() {
     for (object, missing) in [(0, None), (1, Some(FileKind::Log)), (1, Some(FileKind::Index))] {
         let world = TestWorld::without_eviction();
