@@ -240,7 +240,7 @@ impl ObjectListing {
             let listed = manifest.segments[at];
             let other =
                 RemoteSegment { generation: log.generation, attempt: log.attempt, ..listed };
-            if (upload_id(&other) > upload_id(&listed) || !self.has_complete_log_object(&listed))
+            if other != listed
                 && !self.is_intact(store, listed).await?
                 && self.is_intact(store, other).await?
             {

@@ -72,7 +72,7 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    /// Replaces the entry of the `missing` upload with an `earlier` upload of the same segment.
+    /// Replaces the entry of the `missing` or damaged upload with an `earlier` one of the same segment.
     /// Both the bucket's manifest and the local one are changed, because merging them prefers the
     /// later upload.
     fn fall_back_to_earlier_upload(

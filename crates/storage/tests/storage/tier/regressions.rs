@@ -120,6 +120,28 @@ fn if_an_outdated_manifest_lists_a_missing_upload_an_earlier_upload_is_used_inst
 }
 
 #[test]
+fn if_an_outdated_manifest_lists_a_damaged_upload_an_intact_earlier_one_is_used_instead() {
+    let (world, model) = world_with_evicted_segments();
+    let mut outdated = world.bucket_manifest();
+    let uploaded = outdated.segments.clone();
+    outdated.segments[1].attempt += 100;
+    for kind in [FileKind::Log, FileKind::Index] {
+        world.store.with(|objects| {
+            let bytes = objects[&uploaded[1].key(3, kind)].clone();
+            objects.insert(outdated.segments[1].key(3, kind), bytes)
+        });
+    }
+    modify_object(&world, &outdated.segments[1].key(3, FileKind::Log), |log| log[3_000] ^= 1);
+    overwrite_bucket_manifest(&world, &outdated);
+    world.sim.run(async {
+        let node = world.start_node().await;
+        world.sleep_secs(20).await;
+        node.assert_serves(&model).await;
+    });
+    assert_eq!(world.bucket_manifest().segments, uploaded);
+}
+
+#[test]
 fn a_half_deleted_upload_is_not_published_again_from_an_outdated_manifest() {
     for undeletable in [".log", ".index"] {
         let (world, model) = world_with_evicted_segments();
