@@ -143,10 +143,15 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
     }
 
     /// Returns the watermarks as consumers see them: their start is the first message that is not
-    /// deleted.
+    /// deleted, where polls begin.
     pub fn visible_watermarks(&self) -> Watermarks {
         let mut marks = self.watermarks();
-        marks.set_start(self.inner.view.visible_start.get().clamp(marks.start(), marks.durable()));
+        let end = self.readable_end().clamp(marks.durable(), marks.written());
+        let start = self.inner.view.visible_start.get().clamp(marks.start(), end);
+        // A recovery that cannot write serves batches that it does not know to be durable. A power
+        // loss cannot affect those among them that are deleted.
+        marks.raise(Ack::Durable, start);
+        marks.set_start(start);
         marks
     }
 }

@@ -1,5 +1,6 @@
 //! Exact trims of batches that are only in the journal.
 
+use corelog_format::names::MANIFEST_FILE;
 use corelog_format::segment_file_name;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Sim, errno};
@@ -37,6 +38,24 @@ fn a_replay_keeps_the_start_even_if_it_cannot_write_the_segment() {
         assert_eq!(shard.replayed_batch_counts(), [5]);
         shard.run(assert_visible_offsets(&shard.logs[0], 3..5));
     }
+}
+
+#[test]
+fn a_recovery_that_cannot_write_reports_a_start_above_the_durable_mark() {
+    let sim = Sim::new(1);
+    let shard = trimmed_shard(&sim, 3);
+    let manifest = partition_dir(0) + MANIFEST_FILE;
+    let before_drain = sim.disk().contents(&manifest).unwrap();
+    assert!(shard.try_close());
+    let shard = shard.restart(|| {
+        sim.disk().power_cut(1);
+        sim.disk().delete(JOURNAL_FILE).unwrap();
+        // A drain does not sync the mark, so a power cut can undo it.
+        sim.disk().overwrite(&manifest, 0, &before_drain).unwrap();
+        sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".log").for_ever());
+    });
+    assert_eq!(shard.logs[0].watermarks().durable(), 0);
+    shard.run(assert_visible_offsets(&shard.logs[0], 3..5));
 }
 
 #[test]
