@@ -233,18 +233,29 @@ impl ObjectListing {
         store: &dyn ObjectStore,
         manifest: &mut RemoteManifest,
     ) -> Result<(), TierError> {
-        for log in self.log_objects_from(manifest.start, 0) {
-            let Ok(at) = manifest.segments.binary_search_by_key(&log.base, |s| s.base) else {
+        for uploads in self.log_objects_from(manifest.start, 0).chunk_by(|a, b| a.base == b.base) {
+            let Ok(at) = manifest.segments.binary_search_by_key(&uploads[0].base, |s| s.base)
+            else {
                 continue;
             };
             let listed = manifest.segments[at];
-            let other =
-                RemoteSegment { generation: log.generation, attempt: log.attempt, ..listed };
-            if other != listed
-                && !self.is_intact(store, listed).await?
-                && self.is_intact(store, other).await?
-            {
-                manifest.segments[at] = other;
+            let mut others = uploads
+                .iter()
+                .map(|it| RemoteSegment {
+                    generation: it.generation,
+                    attempt: it.attempt,
+                    ..listed
+                })
+                .filter(|other| *other != listed)
+                .peekable();
+            if others.peek().is_none() || self.is_intact(store, listed).await? {
+                continue;
+            }
+            for other in others {
+                if self.is_intact(store, other).await? {
+                    manifest.segments[at] = other;
+                    break;
+                }
             }
         }
         Ok(())
