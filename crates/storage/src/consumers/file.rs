@@ -41,6 +41,15 @@ pub(crate) struct OffsetsFileState {
     /// If slot B is blank, the number of entries that slot A had at startup. Releases up to 0.1.4
     /// left slot B unallocated, so writing it may fail on a full disk.
     first_slot_entry_count_if_second_blank: Option<usize>,
+    /// Whether startup could not read all of the file. That part may hold any offset, and a later
+    /// startup may be able to read it.
+    pub(super) has_unreadable_part: bool,
+}
+
+/// The contents of a file, in which unreadable parts are filled with 0xFF.
+pub(super) struct FileContents {
+    pub(super) bytes: Vec<u8>,
+    has_unreadable_part: bool,
 }
 
 /// The result of loading the consumer offsets from a partition's directory.
@@ -116,11 +125,14 @@ pub(crate) async fn load_offsets<P: Platform>(
     let (disk, path) = (shared.platform().disk(), dir.join(CONSUMERS_FILE));
     let (mut offsets_file, mut is_damaged) = (OffsetsFileState::default(), false);
     let mut read = async || {
-        let bytes = if listed.has_offsets_file {
+        let contents = if listed.has_offsets_file {
             read_offsets_file(disk, dir, listed.on_unreadable).await?
         } else {
             None
         };
+        let has_unreadable_part = contents.as_ref().is_some_and(|it| it.has_unreadable_part);
+        offsets_file.has_unreadable_part = has_unreadable_part;
+        let bytes = contents.map(|it| it.bytes);
         Ok(match bytes.as_deref().map(|bytes| OffsetFile::decode(bytes, Some(incarnation))) {
             None if listed.has_offsets_file || listed.has_iggy_dir => {
                 boxed(import_iggy_offsets(disk, dir)).await?
@@ -128,7 +140,8 @@ pub(crate) async fn load_offsets<P: Platform>(
             None => LoadedOffsets::Absent,
             Some(Ok(OffsetFile { table: stored, slot, slot_len })) => {
                 let is_blank = bytes.iter().flatten().skip(slot_len).all(|byte| *byte == 0);
-                let slot_len = if listed.has_temporary_file { 0 } else { slot_len };
+                let needs_new_file = listed.has_temporary_file || has_unreadable_part;
+                let slot_len = if needs_new_file { 0 } else { slot_len };
                 offsets_file = OffsetsFileState {
                     last_write_sequence: stored.sequence,
                     next_slot: slot.other(),
@@ -136,6 +149,7 @@ pub(crate) async fn load_offsets<P: Platform>(
                     needs_sync: true,
                     first_slot_entry_count_if_second_blank: is_blank
                         .then_some(stored.entries.len()),
+                    has_unreadable_part,
                 };
                 LoadedOffsets::Stored(stored.entries)
             }
@@ -165,12 +179,12 @@ pub(crate) async fn load_offsets<P: Platform>(
     }
 }
 
-/// The bytes of [`CONSUMERS_FILE`], if it exists.
+/// The contents of [`CONSUMERS_FILE`], if it exists.
 pub(super) async fn read_offsets_file<D: Disk>(
     disk: &D,
     dir: &Path,
     on_unreadable: OnUnreadable,
-) -> Result<Option<Vec<u8>>, IoError> {
+) -> Result<Option<FileContents>, IoError> {
     let max = 2 * OffsetTable::slot_len(OFFSET_ENTRIES_MAX) as u64;
     found(boxed(read_file(disk, &dir.join(CONSUMERS_FILE), max, on_unreadable)).await)
 }
@@ -181,10 +195,11 @@ async fn read_file<D: Disk>(
     path: &Path,
     max: u64,
     on_unreadable: OnUnreadable,
-) -> Result<Vec<u8>, IoError> {
+) -> Result<FileContents, IoError> {
     let file = disk.open(path, Open { short: true, ..Open::default() }).await?;
     let len = file.len().await?;
     let mut bytes = Vec::new();
+    let mut has_unreadable_part = false;
     while len <= max && (bytes.len() as u64) < len {
         let (at, step) = (bytes.len() as u64, READ_BYTES_MAX.min(SLOT_LEN.max(bytes.len())));
         match boxed(read_range_double_checked(&file, at..at + step as u64)).await {
@@ -193,12 +208,13 @@ async fn read_file<D: Disk>(
             Err(error) if error.is_unreadable() && on_unreadable == OnUnreadable::CountAsDamage => {
                 let unreadable_len = (step as u64).min(len - at) as usize;
                 bytes.resize(bytes.len() + unreadable_len, 0xFF);
+                has_unreadable_part = true;
             }
             Err(error) => return Err(error),
         }
     }
     file.close().await?;
-    Ok(bytes)
+    Ok(FileContents { bytes, has_unreadable_part })
 }
 
 /// Imports Iggy's offset files. There is one per consumer, named by its id. A damaged file is
@@ -213,8 +229,8 @@ async fn import_iggy_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<LoadedOffs
                 continue;
             };
             let (path, max) = (dir.join(&name), OFFSET_RECORD_LEN as u64);
-            let bytes = boxed(read_file(disk, &path, max, OnUnreadable::CountAsDamage)).await?;
-            if let Ok(OffsetRecord { offset }) = OffsetRecord::decode(&bytes) {
+            let file = boxed(read_file(disk, &path, max, OnUnreadable::CountAsDamage)).await?;
+            if let Ok(OffsetRecord { offset }) = OffsetRecord::decode(&file.bytes) {
                 entries.push(OffsetEntry { kind, id, name_hash: 0, offset });
             }
         }

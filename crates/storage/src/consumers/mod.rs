@@ -260,16 +260,18 @@ impl OffsetsState {
             }
         };
         self.offsets.clear();
+        let mut may_exceed_log_end = self.file.has_unreadable_part;
         for entry in entries {
             // An empty log has no messages that could have been consumed, so its offsets are
             // dropped.
             if let Some(last) = self.log_end_offset_at_open.checked_sub(1) {
                 self.offsets.insert(ConsumerKey::from(&entry), entry.offset.min(last));
             }
-            if entry.offset >= self.log_end_offset_at_open {
-                must_store = true;
-                self.lowering = self.lowering.max(Lowering::Needed);
-            }
+            may_exceed_log_end |= entry.offset >= self.log_end_offset_at_open;
+        }
+        if may_exceed_log_end {
+            must_store = true;
+            self.lowering = self.lowering.max(Lowering::Needed);
         }
         self.last_change_sequence =
             self.last_durable_sequence + u64::from(must_store || !is_known_durable);

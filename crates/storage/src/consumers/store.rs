@@ -215,9 +215,9 @@ pub(crate) trait StoresOffsets: PartitionWithOffsets {
         let (stored, must_exist) =
             (state.borrow().last_durable_sequence, !state.borrow().offsets.is_empty());
         let disk = self.dir().shared.platform().disk();
-        let bytes =
+        let file =
             read_offsets_file(disk, &self.dir().location.dir, OnUnreadable::CountAsDamage).await?;
-        let is_damaged = bytes.map_or(must_exist, |bytes| !OffsetTable::is_sound(&bytes));
+        let is_damaged = file.map_or(must_exist, |file| !OffsetTable::is_sound(&file.bytes));
         {
             let mut state = state.borrow_mut();
             if !is_damaged || state.check_usable().is_err() || state.last_change_sequence != stored

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::OFFSETS_FILE;
 use crate::common::*;
 use corelog_format::{Identifier, Name, OffsetFile, OffsetRecord};
 use corelog_io::sim::{Fault, Rng, Sim, errno};
@@ -14,8 +15,6 @@ use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{
     Ack, ConsumerKey, From, LogConfig, OffsetError, OpenDamage, PollError, PollQuery, SharedLimits,
 };
-
-const OFFSETS_FILE: &str = "consumer_offsets";
 
 fn consumer_group(id: u32) -> ConsumerKey {
     ConsumerKey::group(id)

@@ -4,12 +4,11 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::OFFSETS_FILE;
 use crate::common::*;
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, From, OffsetError, PollQuery};
-
-const OFFSETS_FILE: &str = "consumer_offsets";
 
 /// A consumer moves its offset back while a segment deletion is queued. The segments that it has
 /// not read must stay.

@@ -8,9 +8,8 @@ use corelog_io::sim::{Fault, Sim};
 use corelog_io::{Clock, Disk, File, IoOp, Open};
 use corelog_storage::Ack;
 
+use super::OFFSETS_FILE;
 use crate::common::*;
-
-const OFFSETS_FILE: &str = "consumer_offsets";
 
 fn fill_disk(sim: &Sim) {
     sim.disk().set_capacity(sim.disk().used());

@@ -1,17 +1,12 @@
 //! A consumer offset beyond the end of the log is lowered at startup. Whatever interrupts that, no
 //! power cut may bring the former offset back once there are new messages, or they count as consumed.
 
-use std::time::Duration;
-
+use super::{OFFSETS_FILE, RETRY_WAIT, fail_offsets_file_opens};
 use crate::common::*;
 use corelog_format::names::LOWERING_OFFSETS_FILE;
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::Ack;
-
-const OFFSETS_FILE: &str = "consumer_offsets";
-/// Long enough for one more attempt to read the offsets, but not for their store in the background.
-const RETRY_WAIT: Duration = Duration::from_millis(1_100);
 
 /// Returns a disk whose log has lost messages up to the stored offset 39. With `replaces_file`, the
 /// next store creates a new offsets file.
@@ -35,8 +30,7 @@ fn disk_with_offset_beyond_the_end(seed: u64, replaces_file: bool) -> Sim {
 fn append_and_check_power_cuts(sim: &Sim, is_unreadable_at_first: bool, context: &str) -> bool {
     let first_new = sim.run(async {
         if is_unreadable_at_first {
-            sim.disk()
-                .inject(Fault::fail(errno::EMFILE).of(IoOp::Open).on(OFFSETS_FILE).for_ever());
+            fail_offsets_file_opens(sim);
         }
         let log = open(sim.platform(), small_segment_config()).await;
         sim.disk().lift_all();
@@ -98,6 +92,49 @@ fn an_offset_in_a_slot_stays_lowered_if_the_first_read_of_it_fails() {
 #[test]
 fn an_offset_in_a_new_file_stays_lowered_if_the_first_read_of_it_fails() {
     check_every_kill(true, true);
+}
+
+#[test]
+fn an_offset_that_a_startup_could_not_read_does_not_return_above_new_messages() {
+    let sim = disk_with_offset_beyond_the_end(1, false);
+    let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(OFFSETS_FILE);
+    sim.disk().inject(fault.for_ever());
+    sim.run(async {
+        let (log, _) = try_open(sim.platform(), small_segment_config()).await.unwrap();
+        assert_eq!(log.consumer_offset(consumer(1)).unwrap(), None);
+        assert_eq!(append_and_flush(&log, &batch(4, &[10; 50]), Ack::Durable).await.base_offset, 3);
+    });
+    sim.disk().power_cut(1);
+    sim.disk().lift_all();
+    sim.run(async {
+        let log = open(sim.platform(), small_segment_config()).await;
+        assert_eq!(log.consumer_offset(consumer(1)).unwrap(), None);
+    });
+}
+
+#[test]
+fn an_offset_in_an_unreadable_newer_slot_does_not_return_above_new_messages() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let log = log_with_messages(&sim, 3).await;
+        log.flush(Ack::Durable).await.unwrap();
+        log.store_offset(consumer(1), 1, Ack::Durable).await.unwrap();
+        append_and_flush(&log, &batch(3, &[100; 37]), Ack::Appended).await;
+        log.store_offset(consumer(1), 39, Ack::Durable).await.unwrap();
+    });
+    sim.disk().power_cut(1);
+    let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(OFFSETS_FILE).over(4096..8192);
+    sim.disk().inject(fault.for_ever());
+    for base_offset in [3, 53] {
+        sim.run(async {
+            let log = open(sim.platform(), small_segment_config()).await;
+            assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(1));
+            let appended = append_and_flush(&log, &batch(4, &[10; 50]), Ack::Durable).await;
+            assert_eq!(appended.base_offset, base_offset);
+        });
+        sim.disk().power_cut(1);
+        sim.disk().lift_all();
+    }
 }
 
 /// After a failed sync, another one proves nothing about what the killed process has written.

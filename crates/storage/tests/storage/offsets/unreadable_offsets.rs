@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::{OFFSETS_FILE, RETRY_WAIT, fail_offsets_file_opens};
 use crate::common::*;
 use corelog_format::{SLOT_LEN, checksum};
 use corelog_io::sim::{Fault, FaultId, Sim, errno};
@@ -15,15 +16,6 @@ use corelog_storage::{
     Ack, AppendError, ConsumerKey, From, Location, LogConfig, Notice, Observer, OffsetError,
     PollError, Shared, SharedLimits,
 };
-
-const OFFSETS_FILE: &str = "consumer_offsets";
-/// A wait that is long enough for the partition to retry reading its offsets file and apply the
-/// result.
-const RETRY_WAIT: Duration = Duration::from_millis(1_100);
-
-fn fail_offsets_file_opens(sim: &Sim) -> FaultId {
-    sim.disk().inject(Fault::fail(errno::EMFILE).of(IoOp::Open).on(OFFSETS_FILE).for_ever())
-}
 
 /// Injects a harmless fault whose hit count is the number of times that the offsets file is opened.
 fn start_counting_opens(sim: &Sim) -> FaultId {

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use super::OFFSETS_FILE;
 use crate::common::*;
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, OpenReport};
 
-const OFFSETS_FILE: &str = "consumer_offsets";
 /// A wait that is long enough for the offsets found at startup to become durable.
 const SYNC_WAIT: Duration = Duration::from_millis(1_100);
 /// The last offset that is stored durably before the process is killed during the next store.
