@@ -41,22 +41,23 @@ pub(super) async fn error_with_resume_offset<P: Platform>(
     } else {
         Ok(None)
     };
-    next_intact
-        .map_or_else(PollError::Io, |next_intact| fault_to_poll_error(cursor, fault, next_intact))
+    let wanted = cursor.next_batch_at.offset;
+    next_intact.map_or_else(PollError::Io, |next| fault_to_poll_error(cursor, fault, wanted, next))
 }
 
 /// Like `error_with_resume_offset`, for a caller that has already searched for the next intact
-/// batch.
+/// batch. The scan may have stopped below the offset `wanted`, but reading resumes only above it.
 pub(super) fn fault_to_poll_error<P: Platform>(
     cursor: &Cursor<P>,
     fault: ReadFault,
+    wanted: u64,
     next_intact: Option<ReadPosition>,
 ) -> PollError {
     let (view, segment) = (&cursor.source.view, cursor.source.segment_base_offset);
     let next_segment = || view.segments.borrow().next_base_offset(segment);
     let journaled = || {
         let first = view.query_backlog(|backlog| backlog.first().map(|first| first.base_offset));
-        first.filter(|first| *first > cursor.next_batch_at.offset)
+        first.filter(|first| *first > wanted.max(cursor.next_batch_at.offset))
     };
     let resume_offset =
         next_intact.map(|start| start.offset).or_else(next_segment).or_else(journaled);

@@ -173,14 +173,14 @@ async fn next_batch<P: Platform>(
         match cursor.next(want).await {
             Ok(found) => return Ok(found),
             Err(fault) if !fault.affects_only_requested_bytes() => {
-                return Err(damage::fault_to_poll_error(cursor, fault, None));
+                return Err(damage::fault_to_poll_error(cursor, fault, wanted, None));
             }
             Err(_) if cursor.is_at_starting_index_entry() => {
                 cursor.restart_at_earlier_index_entry()
             }
             Err(fault) => match damage::next_intact_batch(cursor).await? {
                 Some(start) if start.offset <= wanted => cursor.seek(start),
-                resume => return Err(damage::fault_to_poll_error(cursor, fault, resume)),
+                resume => return Err(damage::fault_to_poll_error(cursor, fault, wanted, resume)),
             },
         }
     }

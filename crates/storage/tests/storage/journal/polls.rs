@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use corelog_io::sim::{Fault, Sim};
+use corelog_format::segment_file_name;
+use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, From, PollQuery};
+use corelog_storage::{Ack, From, PollError, PollQuery};
 
-use super::test_shard::{ShardSetup, TestShard};
+use super::test_shard::{ShardSetup, TestShard, partition_dir};
 use crate::common::*;
 
 /// The payload sizes of the three messages in a small batch.
@@ -142,4 +143,26 @@ fn with_enforce_fsync_a_waiting_poll_returns_when_the_journal_is_synced() {
     });
     assert_eq!(polled.unwrap().messages, 1);
     assert!(sim.clock().elapsed() - began < Duration::from_millis(20));
+}
+
+#[test]
+fn a_poll_of_damage_does_not_resume_at_an_earlier_journaled_batch() {
+    let sim = Sim::new(1);
+    let mut setup = ShardSetup::new(1);
+    setup.limits.cache_bytes = 0;
+    let mut shard = setup.start(&sim);
+    // Drained batches stay in the backlog until the mark is stored.
+    sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on("manifest").for_ever());
+    for size in [70_000, 100, 70_000] {
+        shard.append_rounds(1, 0..1, size);
+        shard.sleep_ms(1_500);
+    }
+    assert_eq!(shard.stats().batches, 1);
+    sim.disk().zero(partition_dir(0) + &segment_file_name(0), 0..140_000).unwrap();
+    let resume_offset = |from| match shard.run(shard.logs[0].poll(query(from, 1, 1 << 20))) {
+        Err(PollError::Corrupt { resume_offset, .. }) => resume_offset,
+        other => panic!("{:?}", other.map(|polled| polled.first_offset)),
+    };
+    assert_eq!(resume_offset(From::Offset(0)), Some(1));
+    assert_eq!(resume_offset(From::Offset(2)), None);
 }
