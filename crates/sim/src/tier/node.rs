@@ -59,6 +59,7 @@ pub(super) struct Node<'a> {
     /// When the node started, both local records of the log's start offset had been lost: the local
     /// manifest, and the local copy of the bucket's manifest.
     was_start_offset_lost: bool,
+    first_local_offset_at_start: u64,
 }
 
 impl<'a> Node<'a> {
@@ -136,6 +137,7 @@ impl<'a> Node<'a> {
         Ok(Node {
             was_start_offset_lost: expected_state.has_rebuilt_manifest.get()
                 && world.damage.borrow().is_bucket_manifest_copy_damaged,
+            first_local_offset_at_start: world.first_local_offset(&expected_state),
             world,
             expected: expected_state,
             shards,
@@ -173,6 +175,14 @@ impl<'a> Node<'a> {
         // read the bucket, so a start that is too low is tolerated.
         let is_unknown = self.is_start_offset_estimated();
         let start = if is_unknown { start.max(ledger.lowest_allowed_start.get()) } else { start };
+        // It then takes the bucket's start, and cannot tell a later owner's trim from its own. That
+        // must hide none of its local files.
+        let owner = self.world.expected_bucket_owner_state();
+        if is_unknown
+            && start <= owner.highest_allowed_start.get().min(self.first_local_offset_at_start)
+        {
+            ledger.highest_allowed_start.update(|highest| highest.max(start));
+        }
         if !(ledger.lowest_allowed_start.get()..=ledger.highest_allowed_start.get())
             .contains(&start)
             || end < ledger.durable_end.get()
