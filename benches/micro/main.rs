@@ -10,6 +10,7 @@ mod durable;
 mod journal;
 mod long_polls;
 mod partitions;
+mod scans;
 mod tail_buffer_polls;
 
 use std::env;
@@ -22,7 +23,7 @@ static ALLOCATOR: BenchAlloc = BenchAlloc;
 
 type EntryPoint = fn() -> ExitCode;
 
-const BENCHMARKS: [(&str, EntryPoint); 8] = [
+const BENCHMARKS: [(&str, EntryPoint); 9] = [
     ("allocations", allocations::main),
     ("blocking", blocking_appends::main),
     ("durable", durable::main),
@@ -30,6 +31,7 @@ const BENCHMARKS: [(&str, EntryPoint); 8] = [
     ("journal", journal::main),
     ("memory", tail_buffer_polls::main),
     ("partitions", partitions::main),
+    ("scan", scans::main),
     ("waits", long_polls::main),
 ];
 

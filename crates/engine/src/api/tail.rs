@@ -28,7 +28,7 @@ use crate::api::client::Client;
 use crate::api::poll::Poll;
 use crate::catalog::PartitionIncarnation;
 use backwards::Backwards;
-use fetch_budget::FetchShare;
+use fetch_budget::{FetchLimit, FetchShare};
 
 pub(crate) use fetch_budget::FetchBudget;
 pub(crate) use merged::{MergedItem, MergedTails};
@@ -228,16 +228,21 @@ impl Tail {
     }
 
     pub(crate) fn set_at_log_end(&mut self, action: AtLogEnd) {
-        // A poll in flight has the old timeout.
-        if mem::replace(&mut self.at_log_end, action) != action
-            && matches!(self.state, TailState::Polling { .. })
-        {
+        if mem::replace(&mut self.at_log_end, action) != action {
+            self.cancel_poll();
+        }
+    }
+
+    /// Drops a poll in flight. The next one asks for the same offset.
+    fn cancel_poll(&mut self) {
+        if matches!(self.state, TailState::Polling { .. }) {
             self.state = TailState::Idle;
         }
     }
 
     /// Makes a bounded tail that does not wait return its remaining messages in reverse.
     pub(crate) fn reverse(&mut self) {
+        self.cancel_poll();
         self.backwards = self.share.take().map(|share| Box::new(Backwards::new(share)));
     }
 
@@ -276,21 +281,36 @@ impl Tail {
     }
 
     fn send_request(&mut self) {
-        let (shard, id) = (&self.client.shard_client, self.partition);
         // The bounds are read in call order, and hold no buffer while the tail is not polled.
         // `set_visible` with 0 changes nothing and returns them.
         if self.initial_log_end.is_none() {
-            self.state = TailState::ReadingBounds(shard.set_visible(id, 0));
+            let call = self.client.shard_client.set_visible(self.partition, 0);
+            self.state = TailState::ReadingBounds(call);
             return;
         }
+        let limit = self.share.as_mut().map(FetchShare::begin_fetch);
+        self.send_poll(limit.filter(|limit| !limit.allows_whole_batches));
+    }
+
+    /// Sends the next poll while the fetched messages are being read. A tail in a turn need not,
+    /// because the other tails of its reader fetch meanwhile.
+    fn fetch_ahead(&mut self) {
+        if self.fetches_left_in_turn.is_none()
+            && !self.is_complete()
+            && self.share.as_mut().is_some_and(FetchShare::try_begin_fetch_ahead)
+        {
+            self.send_poll(None);
+        }
+    }
+
+    fn send_poll(&mut self, limit: Option<FetchLimit>) {
+        let (shard, id) = (&self.client.shard_client, self.partition);
         let mut query = PollQuery { max_wait: self.poll_timeout(), ..self.query };
         if let Start::Offset(next) = query.from {
             let remaining = u32::try_from(self.stop_offset().saturating_sub(next).max(1));
             query.max_messages = query.max_messages.min(remaining.unwrap_or(u32::MAX));
         }
-        if let Some(limit) = self.share.as_mut().map(FetchShare::begin_fetch)
-            && !limit.allows_whole_batches
-        {
+        if let Some(limit) = limit {
             query.max_bytes = query.max_bytes.min(limit.bytes);
             query.max_messages = query.max_messages.min(limit.messages);
         }
@@ -380,7 +400,11 @@ impl Tail {
         let stops = records.is_empty() && !keeps_waiting;
         (self.consecutive_retries, self.partition_not_open_retries) = (0, 0);
         (self.buffered, self.state) = (records.into_iter(), TailState::Idle);
-        if stops { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if stops {
+            return ControlFlow::Break(());
+        }
+        self.fetch_ahead();
+        ControlFlow::Continue(())
     }
 
     fn finish_skip_check(

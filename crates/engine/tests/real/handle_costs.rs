@@ -5,11 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use corelog::internal::Counts;
-use corelog::{Ack, Engine, Limits, Poll, Topic, TopicConfig};
+use corelog::{Ack, Engine, Limits, Poll, Topic};
 use corelog_testkit::wait::until;
 use futures_lite::future::{block_on, poll_once};
 
-use crate::handles::open_orders;
+use crate::handles::{create_carts, open_orders};
 use crate::support::{block_shard, builder, fresh_dir, small_limits};
 
 fn counts(engine: &Engine) -> Counts {
@@ -58,6 +58,19 @@ fn one_message_costs_one_read_of_at_most_32_kib_and_a_scan_needs_few_polls() {
 }
 
 #[test]
+fn a_scan_fetches_ahead_by_one_poll() {
+    let (engine, orders) = open_log(&fresh_dir("fetch_ahead"), 8, 100, 10_000);
+    let mut reader = orders.read(..).into_stream();
+    for offset in 0..=400 {
+        assert_eq!(block_on(reader.next()).unwrap().unwrap().offset(), offset);
+    }
+    until("the sixth batch is fetched", || counts(&engine).polled_messages, |count| *count >= 600);
+    let _blocked = block_shard(&engine, 0);
+    let fetched = std::iter::from_fn(|| block_on(poll_once(reader.next())));
+    assert!(fetched.map(|record| record.unwrap().unwrap().offset()).eq(401..600));
+}
+
+#[test]
 fn a_thousand_lagging_readers_share_one_budget() {
     let (engine, orders) = open_log(&fresh_dir("lagging_readers"), 3, 20, 50_000);
     // Alone, each would have fetched a whole batch by then.
@@ -72,24 +85,19 @@ fn a_thousand_lagging_readers_share_one_budget() {
     assert!(counts(&engine).polls - before <= 6, "dropped readers have returned their shares");
 }
 
-fn create_carts(engine: &Engine, partitions: u32) -> Topic {
-    let config = TopicConfig { partitions, ..TopicConfig::default() };
-    engine.topic_with("shop", "carts", config).wait().unwrap().with_ack(Ack::Appended)
-}
-
 #[test]
 fn a_reader_of_many_partitions_reads_each_large_batch_from_the_device_once() {
     let dir = fresh_dir("many_lagging_partitions");
     let open = || builder(&dir, 1).limits(Limits::default()).open().unwrap();
     let engine = open();
-    let carts = create_carts(&engine, 96);
+    let carts = create_carts(&engine, 96).with_ack(Ack::Appended);
     for number in 0..96 {
         drop(carts.partition(number).unwrap().append_all(vec![&[7; 10_000]; 100]));
     }
     engine.close_blocking().unwrap();
 
     let engine = open();
-    let carts = create_carts(&engine, 96);
+    let carts = create_carts(&engine, 96).with_ack(Ack::Appended);
     for reader in [carts.read(..), carts.read(..).follow(), carts.read(..).rev()] {
         let before = counts(&engine).disk_read_bytes;
         assert_eq!(reader.map(Result::unwrap).take(9600).count(), 9600);
@@ -101,7 +109,7 @@ fn a_reader_of_many_partitions_reads_each_large_batch_from_the_device_once() {
 #[test]
 fn neither_lagging_nor_idle_partitions_keep_a_follower_from_the_others() {
     let engine = builder(&fresh_dir("turns_of_partitions"), 1).open().unwrap();
-    let carts = create_carts(&engine, 21);
+    let carts = create_carts(&engine, 21).with_ack(Ack::Appended);
     let partition = |number| carts.partition(number).unwrap();
     for number in 0..10 {
         (0..32).for_each(|_| drop(partition(number).append(vec![7; 64 << 10])));

@@ -77,8 +77,7 @@ fn a_reader_with_a_timeout_returns_even_if_its_long_polls_are_refused() {
 #[test]
 fn a_reader_of_several_partitions_times_out_even_if_all_of_its_polls_are_refused() {
     let engine = builder(&fresh_dir("handle_busy_partitions"), 1).open().unwrap();
-    let config = corelog::TopicConfig { partitions: 12, ..corelog::TopicConfig::default() };
-    let carts = engine.topic_with("shop", "carts", config).wait().unwrap();
+    let carts = crate::handles::create_carts(&engine, 12);
     let partitions = Vec::from_iter((0..12).map(|number| carts.partition(number).unwrap()));
     let mut reader = carts.read(..).follow_for(Duration::from_millis(5));
     // The reader's own requests for the offsets complete before these.

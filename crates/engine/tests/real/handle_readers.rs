@@ -10,12 +10,11 @@ use corelog_testkit::wait::until;
 use futures_lite::StreamExt;
 use futures_lite::future::{block_on, poll_once};
 
-use crate::handles::{append_numbers, offsets, open_orders};
+use crate::handles::{append_numbers, create_carts, offsets, open_orders};
 use crate::support::{builder, file_names, fresh_dir, partition_dir};
 
-fn create_carts(engine: &Engine) -> (Topic, [Topic; 3]) {
-    let config = TopicConfig { partitions: 3, ..TopicConfig::default() };
-    let carts = engine.create_topic("shop", "carts", config).wait().unwrap();
+fn create_three_carts(engine: &Engine) -> (Topic, [Topic; 3]) {
+    let carts = create_carts(engine, 3);
     let partitions = [0, 1, 2].map(|number| carts.partition(number).unwrap());
     (carts, partitions)
 }
@@ -118,7 +117,7 @@ fn a_reversed_reader_reports_a_trim_or_damage_after_the_messages_that_follow_it(
 #[test]
 fn a_reader_and_a_consumer_cover_all_partitions_in_order_within_each() {
     let (engine, _) = open_orders("all_partitions");
-    let (carts, partitions) = create_carts(&engine);
+    let (carts, partitions) = create_three_carts(&engine);
     let worker = carts.consumer("worker").wait().unwrap();
     append_numbers(&partitions[0], 3000);
     append_numbers(&partitions[2], 2);
@@ -139,8 +138,7 @@ fn a_reader_and_a_consumer_cover_all_partitions_in_order_within_each() {
 #[test]
 fn a_reader_of_many_partitions_that_is_reversed_midway_returns_each_message_once() {
     let engine = builder(&fresh_dir("reverse_midway"), 1).open().unwrap();
-    let config = TopicConfig { partitions: 12, ..TopicConfig::default() };
-    let carts = engine.topic_with("shop", "carts", config).wait().unwrap();
+    let carts = create_carts(&engine, 12);
     for number in 0..12 {
         carts.partition(number).unwrap().append_all(["cart"; 5]).wait().unwrap();
     }
@@ -159,7 +157,7 @@ fn a_reader_of_many_partitions_that_is_reversed_midway_returns_each_message_once
 #[test]
 fn a_follower_of_all_partitions_continues_after_a_timeout_and_ends_with_the_engine() {
     let (engine, _) = open_orders("follow_all_partitions");
-    let (carts, partitions) = create_carts(&engine);
+    let (carts, partitions) = create_three_carts(&engine);
     let mut timed = [0, 1].map(|ms| carts.read(..).follow_for(Duration::from_millis(ms)));
     let mut endless = carts.read(..).follow();
     for number in [1, 0, 2] {
@@ -195,7 +193,7 @@ fn a_stream_does_not_end_on_the_timeout_that_its_own_next_reports() {
 #[test]
 fn no_reader_returns_a_truncated_message_and_those_beyond_the_truncation_fail() {
     let (engine, _) = open_orders("readers_at_truncation");
-    let (carts, [log, ..]) = create_carts(&engine);
+    let (carts, [log, ..]) = create_three_carts(&engine);
     append_numbers(&log, 10);
     let after = |mut reader: Reader, count| {
         assert_eq!(reader.by_ref().take(count).count(), count);

@@ -18,6 +18,11 @@ pub(crate) fn open_orders(name: &str) -> (Engine, Topic) {
     (engine, orders)
 }
 
+pub(crate) fn create_carts(engine: &Engine, partitions: u32) -> Topic {
+    let config = TopicConfig { partitions, ..TopicConfig::default() };
+    engine.topic_with("shop", "carts", config).wait().unwrap()
+}
+
 /// Appends `count` messages as one batch.
 pub(crate) fn append_numbers(topic: &Topic, count: u64) {
     topic.append_all((0..count).map(|number| number.to_string())).wait().unwrap();

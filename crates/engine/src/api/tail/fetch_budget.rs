@@ -9,6 +9,7 @@ use crate::api::poll::DEFAULT_MAX_BYTES;
 
 /// The bytes that all readers of an engine aim to hold. A reader can always fetch one message.
 const BUDGET_BYTES: usize = 32 << 20;
+const FETCH_AHEAD_BELOW_BYTES: usize = BUDGET_BYTES / 2;
 /// While the budget is used up, a reader gets only this fraction of its fair share. It does not wait
 /// instead, because the others may never continue.
 const OVERDRAFT_DIVISOR: usize = 4;
@@ -81,6 +82,19 @@ impl FetchShare {
         }
         let messages = (bytes * self.last_messages).checked_div(self.last_bytes).unwrap_or(0);
         FetchLimit { bytes, messages: messages.max(1) as u32, allows_whole_batches: self.is_whole }
+    }
+
+    /// Whether the reader may fetch whole batches again before it has taken the last fetch. Only part
+    /// of the budget serves that, so that it does not reduce the fetches of other readers.
+    pub(super) fn try_begin_fetch_ahead(&mut self) -> bool {
+        let whole = self.whole_bytes.max(DEFAULT_MAX_BYTES);
+        let is_allowed = self.is_whole
+            && self.is_lagging
+            && self.budget.held_bytes.load(Relaxed) + whole <= FETCH_AHEAD_BELOW_BYTES;
+        if is_allowed {
+            self.hold(self.held_bytes + whole);
+        }
+        is_allowed
     }
 
     /// Records the result of a fetch. Returns whether the reader should copy it, because it may refer

@@ -7,7 +7,7 @@ use std::time::Duration;
 use corelog_shard::Messages;
 
 use super::fetch_budget::FetchShare;
-use super::{AtLogEnd, Tail, TailState};
+use super::{AtLogEnd, Tail};
 
 /// Enough tails to keep a device busy, and few enough for each to fetch whole batches.
 const CONCURRENT_TURNS: usize = 8;
@@ -79,13 +79,11 @@ impl Tail {
 
     fn set_turn(&mut self, fetches: Option<u32>) {
         self.fetches_left_in_turn = fetches;
-        // A poll in flight has the old timeout.
-        if matches!(self.state, TailState::Polling { .. }) {
-            self.state = TailState::Idle;
-        }
+        self.cancel_poll();
     }
 
     fn release_memory(&mut self) {
+        self.cancel_poll();
         self.buffered = Messages::default();
         self.share.iter_mut().for_each(FetchShare::release);
         self.backwards.iter_mut().for_each(|backwards| backwards.release_memory());
