@@ -1,13 +1,14 @@
 //! Checks that Corelog's append path does not allocate in steady state. Allocations during real
-//! appends are attributed to their callers by backtrace. Glommio's allocations for its timers,
-//! requests and tasks are exempt.
+//! appends are attributed to their callers by backtrace. The executors' allocations for their tasks
+//! are exempt, and so are glommio's for its timers and requests.
 
 use std::backtrace::Backtrace;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use corelog::{Ack, Limits, TopicConfig};
+use corelog::machine::Runtime;
+use corelog::{Ack, TopicConfig};
 use corelog_bench::interrupt::Interrupt;
 use corelog_bench::micro::{self, BenchAlloc, Blamed, Failed, OneShard, blame, partition, traced};
 
@@ -48,11 +49,11 @@ struct AppendCase {
 /// the engine's cache of tail buffers for the other cases too.
 const CASES: [AppendCase; 5] = [
     append_case("one message, written", Ack::Written, 1, 10_000),
-    append_case("one message, appended", Ack::Appended, 1, 10_000),
     AppendCase {
         enforce_fsync: true,
         ..append_case("one message, durable", Ack::Durable, 1, 10_000)
     },
+    append_case("one message, appended", Ack::Appended, 1, 10_000),
     // Each of these batches adds an index entry, and the list of entries reallocates at 1,024. The
     // 1,100 warm-up appends get past that reallocation.
     append_case("a thousand messages, written", Ack::Written, 1_000, 1_100),
@@ -146,7 +147,10 @@ fn count_by_call_site(traces: &[&Backtrace]) -> BTreeMap<Blamed, u32> {
     for call_site in traces.iter().copied().filter_map(blame) {
         // Ignore allocations for requests to the threads that make blocking file system calls.
         // Those requests preallocate log space in large steps, and are not made for each append.
-        if call_site.is_ours() && !call_site.place.starts_with("fs/file_threads.rs:") {
+        let is_file_request = call_site.place.starts_with("fs/file_threads.rs:");
+        // The ring executor boxes an operation where glommio spawns a task for it.
+        let is_task = call_site.place.starts_with("executor/tasks.rs:");
+        if call_site.is_ours() && !is_file_request && !is_task {
             *ours.entry(call_site).or_default() += 1;
         }
     }
@@ -155,12 +159,18 @@ fn count_by_call_site(traces: &[&Backtrace]) -> BTreeMap<Blamed, u32> {
 
 #[test]
 fn appends_in_steady_state_do_not_allocate_in_corelog_code() -> Result<(), Failed> {
+    assert_no_allocations(Runtime::Ring, &CASES)?;
+    // The other cases differ only in code that the runtimes share.
+    assert_no_allocations(Runtime::Glommio, &CASES[..2])
+}
+
+fn assert_no_allocations(runtime: Runtime, cases: &[AppendCase]) -> Result<(), Failed> {
     let name = format!("allocations-{}", std::process::id());
     let dir = TempDir(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name));
     let interrupt = Interrupt::on_signals()?;
-    let engine = OneShard::open(&dir.0, Limits::default(), &interrupt)?;
+    let engine = OneShard::open_with(micro::engine(&dir.0).runtime(runtime), &interrupt)?;
     let mut wrong = Vec::new();
-    for case in (0..).zip(&CASES) {
+    for case in (0..).zip(cases) {
         let (topic, AppendCase { description, enforce_fsync, warm_up_appends, .. }) = case;
         // A roll allocates, and so does refilling the cache after it. A young log would roll in every window.
         let segment_bytes = 512 << 20;
@@ -192,6 +202,6 @@ fn appends_in_steady_state_do_not_allocate_in_corelog_code() -> Result<(), Faile
         }
     }
     engine.close()?;
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(wrong.is_empty(), "{runtime:?}: {wrong:#?}");
     Ok(())
 }
