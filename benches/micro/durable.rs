@@ -79,7 +79,7 @@ impl DurableBench<'_> {
         let (synced, single) =
             self.run.pair(round, ring, || self.produce_on_shard(SHARED_TOPIC, 1))?;
         let (_, best) = synced.best();
-        let new = |row: Row| row.unit(Unit::Us).beside("ring's best synced write", Ratio::Times);
+        let new = |row: Row| row.unit(Unit::Us).beside("best raw synced write", Ratio::Times);
         let mut add = |label, percent: f64, goal, phase: &PhaseResult, best: &Latency| {
             table.row(label, |row| new(row).reach(goal)).add(Sample {
                 engine: phase.latency.percentile_us(percent),
@@ -115,7 +115,7 @@ impl DurableBench<'_> {
         let (synced, single) =
             self.run.pair(round, ring, || bench.produce_on_shard(SHARED_TOPIC, 1))?;
         let (_, best) = synced.best();
-        let new = |row: Row| row.unit(Unit::Us).beside("ring's best synced write", Ratio::Times);
+        let new = |row: Row| row.unit(Unit::Us).beside("best raw synced write", Ratio::Times);
         table.row("1 producer on the shard, which spins for 100 us, p50", new).add(Sample {
             engine: single.latency.percentile_us(50.0),
             beside: Some(best.percentile_us(50.0)),

@@ -132,6 +132,19 @@ pub(crate) struct PhaseRound {
     pub(crate) same_sync_rate_baseline: Option<SameSyncRateBaseline>,
 }
 
+impl PhaseRound {
+    /// Raises each raw rate to that of a faster baseline with the same guarantee. Some disks need the
+    /// matched baseline's additional files and requests, and some are faster if they flush as they write.
+    pub(crate) fn use_fastest_baselines(&mut self) {
+        if let Some(raw) = &mut self.baseline_metric_value {
+            *raw = raw.max(self.workload_matched_baseline_mb_per_s.unwrap_or(0.0));
+        }
+        if let Some((_, raw)) = &mut self.synced_engine_and_baseline_mb_per_s {
+            *raw = raw.max(self.same_sync_rate_baseline.map_or(0.0, |it| it.raw_io_mb_per_s));
+        }
+    }
+}
+
 /// The result of a raw I/O baseline that syncs as often per byte as the engine did. The sync counts
 /// exclude the final sync. The `raw_io_` fields describe the baseline.
 #[derive(Debug, Clone, Copy, serde::Serialize)]

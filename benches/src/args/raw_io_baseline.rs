@@ -39,7 +39,7 @@ pub(crate) struct RawIoBaselineArgs {
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: u32,
 
-    /// Synced writes per round and sync method, for at most about 2 s
+    /// Synced writes per round and way to sync, for at most about 2 s
     #[arg(long, value_name = "N", default_value_t = 500)]
     pub(crate) synced_samples: u32,
 

@@ -113,7 +113,7 @@ pub(crate) struct RunArgs {
     pub(crate) entropy: u8,
 
     /// When an append is acknowledged
-    #[arg(long, value_enum, default_value = "written")]
+    #[arg(long, value_enum, default_value = "durable")]
     pub(crate) ack: Ack,
 
     /// Number of producer threads; each appends to its own subset of the partitions [default: 4]
@@ -451,7 +451,7 @@ mod tests {
             (settings.rate, settings.duration, settings.warm_up),
             (None, None, Duration::ZERO)
         );
-        assert_eq!((settings.ack, settings.log), (Ack::Written, TopicStorageOptions::default()));
+        assert_eq!((settings.ack, settings.log), (Ack::Durable, TopicStorageOptions::default()));
         assert!(settings.time_limit.is_some());
         let shards = |cpus| args.settings(cpus).unwrap().shards;
         assert_eq!((shards(1), shards(2), shards(64)), (1, 1, 32));

@@ -56,10 +56,8 @@ impl EngineOpener for CorelogOpener {
         interrupt: &Interrupt,
     ) -> Result<CorelogEngine, EngineError> {
         let is_new = !dir.exists();
-        // Prefault the buffers: each round has a new engine, whose first page faults would count as
-        // I/O time.
-        let builder =
-            corelog::Engine::builder(dir).runtime(requirements.runtime).pin(true).prefault(true);
+        // By default, the shards cover all CPUs and are pinned. Here they leave some to the producers.
+        let builder = corelog::Engine::builder(dir).runtime(requirements.runtime).pin(true);
         let mut builder = builder.shards(requirements.shards.into()).direct_io(DirectIo::Required);
         if requirements.journal.is_some() {
             builder = builder.journal(true);

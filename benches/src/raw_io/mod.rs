@@ -37,7 +37,9 @@ pub(crate) use iops::Iops;
 pub use ring::Granted;
 pub(crate) use ring::Ring;
 pub(crate) use sync_schedule::SyncPlan;
-pub use synced_writes::{Method, Synced};
+#[cfg(test)]
+pub(crate) use synced_writes::Wait;
+pub use synced_writes::{Method, Synced, Way};
 pub(crate) use uring_probe::{UringCapabilities, uring_capabilities};
 pub(crate) use workload_matched::WorkloadMatchedBaseline;
 
@@ -196,10 +198,20 @@ impl RawIo {
         Method::durable_sync_methods_for_dir(&self.dir)
     }
 
-    /// Measures the latency of small synced overwrites, one at a time, with each of the
-    /// `sync_methods`. Stops after `samples` writes per method, or once `budget` has passed.
+    /// Measures the latency of small synced overwrites, one at a time, in each [`Way`] that uses
+    /// one of the `sync_methods`. Stops after `samples` writes per way, or once `budget` has passed.
     pub fn synced_once(&self, samples: u32, budget: Duration) -> Result<Synced, RawIoError> {
-        synced_writes::measure_latencies(self, samples, budget)
+        synced_writes::measure_latencies(self, BLOCK_BYTES, samples, budget)
+    }
+
+    /// Returns the appends per second if each synced overwrite holds one append of every producer.
+    pub(crate) fn group_commit(
+        &self,
+        producers: usize,
+        append_bytes: usize,
+        time: Duration,
+    ) -> Result<f64, RawIoError> {
+        synced_writes::measure_group_commit(self, producers, append_bytes, time)
     }
 
     /// Measures small synced overwrites for `time`, with many in flight.

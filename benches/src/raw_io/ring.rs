@@ -305,7 +305,12 @@ impl Drop for Ring {
 /// Creates an io_uring with DEFER_TASKRUN, the cheapest completion mode, or without it on older
 /// kernels. Also returns whether it is enabled.
 fn build_uring_trying_defer_taskrun(entries: u32) -> io::Result<(IoUring, bool)> {
-    let deferred = IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(entries);
+    let deferred = IoUring::builder()
+        .setup_single_issuer()
+        .setup_defer_taskrun()
+        // Without this flag, a submission that does not wait runs no completions.
+        .setup_taskrun_flag()
+        .build(entries);
     match deferred {
         Ok(ring) => Ok((ring, true)),
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {

@@ -174,16 +174,12 @@ impl SweepResults {
                 format_number(median(&cell.read_mb_per_s).unwrap_or(0.0)),
             )?;
         }
-        if self.synced_write_latencies.linked.count() > 0 {
+        if self.synced_write_latencies.measured().next().is_some() {
             writeln!(out, "\n4 KiB synced overwrites, one at a time")?;
-            let all = [
-                ("RWF_DSYNC", &self.synced_write_latencies.dsync),
-                ("write+fdatasync", &self.synced_write_latencies.linked),
-            ];
-            for (name, latency) in all.into_iter().filter(|(_, latency)| latency.count() > 0) {
+            for (name, latency) in self.synced_write_latencies.measured() {
                 writeln!(
                     out,
-                    "{name:>16}  p50 {}  p99 {}  max {}  ({} samples)",
+                    "{name:>25}  p50 {}  p99 {}  max {}  ({} samples)",
                     format_time(latency.percentile_us(50.0)),
                     format_time(latency.percentile_us(99.0)),
                     format_time(latency.max_us()),
@@ -261,7 +257,7 @@ impl SweepResults {
             "synced_sweep": self.concurrent_write_results.iter().map(many).collect::<Vec<_>>(),
             "sync_write_p50_us": measured.then(|| best.percentile_us(50.0)),
             "sync_write_p99_us": measured.then(|| best.percentile_us(99.0)),
-            "sync_write_method": measured.then(|| method.name()),
+            "sync_write_method": measured.then(|| method.to_string()),
         })
     }
 }

@@ -1,23 +1,30 @@
 //! Small synced writes, one at a time: the lower bound on the latency of a durable append.
 //!
-//! There are two ways to make 4 KiB durable: a write with RWF_DSYNC, and a write with fdatasync
-//! linked after it. Which is faster depends on the device (with FUA the first is one command), so
-//! both are measured alternately, and the better one is the baseline. RWF_DSYNC is left out on file
-//! systems that may ignore it.
+//! A write becomes durable through RWF_DSYNC or through an fdatasync after it, and its caller can
+//! wait in several ways. Which is fastest depends on the device and the kernel, so all combinations
+//! are measured alternately, and the best is the baseline. RWF_DSYNC is left out on file systems
+//! that may ignore it.
 
+use std::fs::File;
+use std::io::{self, IoSlice};
 use std::path::Path;
 use std::time::{Duration, Instant};
+use std::{fmt, thread};
 
 use corelog::internal::SyncMethod;
 use corelog_io::sim::Rng;
+use rustix::io::{ReadWriteFlags, pwritev2};
 
 use super::buffers::{BLOCK_BYTES, BufferSlots};
 use super::ring::{Ring, WriteSync};
 use super::{RawIo, RawIoError, Step, file};
 use crate::latency::Latency;
 
-/// The file's size in blocks. Writes wrap around at its end.
-const FILE_BLOCKS: u64 = 2048;
+/// Writes wrap around at the end of the file.
+const FILE_BYTES: u64 = 8 << 20;
+
+/// The size limit of a write that serves a group of appends.
+const GROUP_BYTES_MAX: usize = 1 << 20;
 
 /// The number of samples taken before switching methods, so that drift affects both methods
 /// equally.
@@ -61,58 +68,113 @@ impl Method {
     }
 }
 
-/// The latencies of synced writes by method, from queueing a request until its last completion.
-#[derive(Debug, Clone, Default)]
-pub struct Synced {
-    /// The latencies of `RWF_DSYNC` writes.
-    pub dsync: Latency,
-    /// The latencies of writes with a linked `fdatasync`.
-    pub linked: Latency,
+/// How the caller waits for a synced write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wait {
+    /// It sleeps until the ring has the completion.
+    Sleeping,
+    /// It polls the ring, as a shard does.
+    Polling,
+    /// It makes blocking system calls, without the ring.
+    Blocking,
 }
 
+/// One way to make a single write durable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Way(pub(crate) Method, pub(crate) Wait);
+
+const WAYS: [Way; 6] = [
+    Way(Method::Dsync, Wait::Sleeping),
+    Way(Method::Dsync, Wait::Polling),
+    Way(Method::Dsync, Wait::Blocking),
+    Way(Method::LinkedFdatasync, Wait::Sleeping),
+    Way(Method::LinkedFdatasync, Wait::Polling),
+    Way(Method::LinkedFdatasync, Wait::Blocking),
+];
+
+impl fmt::Display for Way {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let wait = match self.1 {
+            Wait::Sleeping => "",
+            Wait::Polling => ", polled",
+            Wait::Blocking => ", blocking",
+        };
+        f.pad(&format!("{}{wait}", self.0.name()))
+    }
+}
+
+/// The latencies of synced writes, for each way to make them.
+#[derive(Debug, Clone, Default)]
+pub struct Synced([Latency; WAYS.len()]);
+
 impl Synced {
-    /// The measured method with the lower median, and its latencies.
-    pub fn best(&self) -> (Method, &Latency) {
-        let is_faster = self.linked.percentile_us(50.0) < self.dsync.percentile_us(50.0);
-        if self.linked.count() > 0 && (is_faster || self.dsync.count() == 0) {
-            (Method::LinkedFdatasync, &self.linked)
-        } else {
-            (Method::Dsync, &self.dsync)
-        }
+    /// The measured way with the lowest median, and its latencies. They are empty if nothing was measured.
+    pub fn best(&self) -> (Way, &Latency) {
+        let median = |(_, latency): &(Way, &Latency)| latency.percentile_us(50.0);
+        let best = self.measured().min_by(|a, b| median(a).total_cmp(&median(b)));
+        best.unwrap_or((WAYS[0], &self.0[0]))
+    }
+
+    pub(crate) fn measured(&self) -> impl Iterator<Item = (Way, &Latency)> {
+        WAYS.into_iter().zip(&self.0).filter(|(_, latency)| latency.count() > 0)
+    }
+
+    pub(crate) fn record(&mut self, way: Way, took: Duration) {
+        self.0[WAYS.iter().position(|it| *it == way).expect("every way is listed")].record(took);
     }
 
     /// Adds another measurement's samples.
     pub fn merge(&mut self, other: &Synced) {
-        self.dsync.merge(&other.dsync);
-        self.linked.merge(&other.linked);
+        self.0.iter_mut().zip(&other.0).for_each(|(all, more)| all.merge(more));
     }
+}
+
+/// Returns the appends per second of a group commit that puts one append of each producer into
+/// every synced write.
+pub(super) fn measure_group_commit(
+    raw_io: &RawIo,
+    producers: usize,
+    append_bytes: usize,
+    time: Duration,
+) -> Result<f64, RawIoError> {
+    let appends = producers.min(GROUP_BYTES_MAX / append_bytes);
+    let write_bytes = (appends * append_bytes).next_multiple_of(BLOCK_BYTES);
+    let synced = measure_latencies(raw_io, write_bytes, u32::MAX, time)?;
+    let rates = synced.measured().map(|(_, it)| appends as f64 * 1e9 / it.histogram_ns().mean());
+    Ok(rates.fold(0.0, f64::max))
 }
 
 pub(super) fn measure_latencies(
     raw_io: &RawIo,
+    write_bytes: usize,
     samples: u32,
     budget: Duration,
 ) -> Result<Synced, RawIoError> {
     let path = raw_io.synced_writes_file_path();
-    let mut ring = prepare_ring(&path)?;
+    if !path.exists() {
+        create_written_file(&path)?;
+    }
+    let file = file::open_existing_direct(&path)?;
+    let blocking = file::open_existing_direct(&path)?;
+    let mut ring = ring_with_one_slot(file, write_bytes, &path)?;
+    let mut positions = (0..=FILE_BYTES - write_bytes as u64).step_by(write_bytes).cycle();
     let mut synced = Synced::default();
     let begun = Instant::now();
-    let mut block = 0;
     let mut taken = 0;
     while taken < samples && (taken < SAMPLES_MIN || begun.elapsed() < budget) {
         let turn = SAMPLES_BEFORE_METHOD_SWITCH.min(samples - taken);
-        for &method in raw_io.sync_methods() {
-            let into = match method {
-                Method::Dsync => &mut synced.dsync,
-                Method::LinkedFdatasync => &mut synced.linked,
-            };
-            for _ in 0..turn {
-                let position = block % FILE_BLOCKS * BLOCK_BYTES as u64;
-                block += 1;
+        for way in WAYS.into_iter().filter(|way| raw_io.sync_methods().contains(&way.0)) {
+            for position in positions.by_ref().take(turn as usize) {
+                ring.idle_slot_mut(0)[..8].copy_from_slice(&position.to_le_bytes());
                 let start = Instant::now();
-                write_durably(&mut ring, position, method)
-                    .map_err(|error| RawIoError::new(Step::Write { position }, &path, error))?;
-                into.record(start.elapsed());
+                match way.1 {
+                    Wait::Blocking => {
+                        write_blocking(&blocking, ring.idle_slot_mut(0), position, way.0)
+                    }
+                    wait => write_on_ring(&mut ring, position, way.0.to_write_sync(), wait),
+                }
+                .map_err(|error| RawIoError::new(Step::Write { position }, &path, error))?;
+                synced.record(way, start.elapsed());
                 raw_io.check_interrupt(&path)?;
             }
         }
@@ -121,53 +183,57 @@ pub(super) fn measure_latencies(
     Ok(synced)
 }
 
-/// Opens the file with a ring of depth 1. On first use, creates the file and writes and syncs all
-/// its blocks.
-fn prepare_ring(path: &Path) -> Result<Ring, RawIoError> {
-    let is_new = !path.exists();
-    let file = if is_new {
-        file::create_preallocated(path, FILE_BLOCKS * BLOCK_BYTES as u64)?
-    } else {
-        file::open_existing_direct(path)?
-    };
-    let slots = BufferSlots::new(1, BLOCK_BYTES)
-        .map_err(|error| RawIoError::new(Step::Map, path, error))?;
+/// Creates the file and syncs all its blocks, so that the measured writes change no metadata.
+fn create_written_file(path: &Path) -> Result<(), RawIoError> {
+    let file = file::create_preallocated(path, FILE_BYTES)?;
+    let mut ring = ring_with_one_slot(file, GROUP_BYTES_MAX, path)?;
+    for position in (0..FILE_BYTES).step_by(GROUP_BYTES_MAX) {
+        write_on_ring(&mut ring, position, WriteSync::Unsynced, Wait::Sleeping)
+            .map_err(|error| RawIoError::new(Step::Write { position }, path, error))?;
+    }
+    ring.files()[0].sync_all().map_err(|error| RawIoError::new(Step::Sync, path, error))
+}
+
+fn ring_with_one_slot(file: File, bytes: usize, path: &Path) -> Result<Ring, RawIoError> {
+    let slots =
+        BufferSlots::new(1, bytes).map_err(|error| RawIoError::new(Step::Map, path, error))?;
     let mut ring =
         Ring::new(file, slots).map_err(|error| RawIoError::new(Step::Ring, path, error))?;
     Rng::new(0).fill(ring.idle_slot_mut(0));
-    if is_new {
-        for position in (0..FILE_BLOCKS).map(|block| block * BLOCK_BYTES as u64) {
-            write_and_wait(&mut ring, position, WriteSync::Unsynced)
-                .map_err(|error| RawIoError::new(Step::Write { position }, path, error))?;
-        }
-        let synced = ring.files()[0].sync_all();
-        synced.map_err(|error| RawIoError::new(Step::Sync, path, error))?;
-    }
     Ok(ring)
 }
 
-fn write_durably(ring: &mut Ring, position: u64, method: Method) -> std::io::Result<()> {
-    write_and_wait(ring, position, method.to_write_sync())
+fn write_blocking(file: &File, bytes: &[u8], position: u64, method: Method) -> io::Result<()> {
+    let is_dsync = method == Method::Dsync;
+    let flags = if is_dsync { ReadWriteFlags::DSYNC } else { ReadWriteFlags::empty() };
+    check_whole_write(pwritev2(file, &[IoSlice::new(bytes)], position, flags)?, bytes.len())?;
+    if is_dsync { Ok(()) } else { file.sync_data() }
 }
 
 /// Submits one write, with its linked sync if any, to an idle ring and waits for completion.
-fn write_and_wait(ring: &mut Ring, position: u64, sync: WriteSync) -> std::io::Result<()> {
-    ring.idle_slot_mut(0)[..8].copy_from_slice(&position.to_le_bytes());
+fn write_on_ring(ring: &mut Ring, position: u64, sync: WriteSync, wait: Wait) -> io::Result<()> {
+    let len = ring.idle_slot_mut(0).len();
     ring.queue_write(0, position, sync);
-    ring.submit(ring.in_flight())?;
     while ring.in_flight() > 0 {
         match ring.next_completion() {
-            None => ring.submit(1)?,
-            Some(done) => {
-                let moved = done.transferred_bytes?;
-                if !done.is_fdatasync && moved as usize != BLOCK_BYTES {
-                    let message = format!("{moved} bytes of {BLOCK_BYTES} were written");
-                    return Err(std::io::Error::other(message));
-                }
+            None if wait == Wait::Polling => {
+                ring.submit(0)?;
+                // The kernel's worker may need this CPU to complete the sync.
+                thread::yield_now();
             }
+            None => ring.submit(ring.in_flight())?,
+            Some(done) if done.is_fdatasync => _ = done.transferred_bytes?,
+            Some(done) => check_whole_write(done.transferred_bytes? as usize, len)?,
         }
     }
     Ok(())
+}
+
+fn check_whole_write(written: usize, len: usize) -> io::Result<()> {
+    match written == len {
+        true => Ok(()),
+        false => Err(io::Error::other(format!("{written} bytes of {len} were written"))),
+    }
 }
 
 #[cfg(test)]
@@ -179,20 +245,31 @@ mod tests {
     use crate::work_dir::tests::test_dir;
 
     #[test]
-    fn each_supported_sync_method_yields_the_requested_number_of_samples() {
+    fn each_safe_way_to_sync_yields_the_requested_number_of_samples() {
         let dir = test_dir("synced");
         let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
         for samples in [1, 30] {
             let synced = raw_io.synced_once(samples, Duration::from_secs(60)).unwrap();
-            let has_dsync = raw_io.sync_methods().contains(&Method::Dsync);
-            assert_eq!(synced.dsync.count(), u64::from(samples) * u64::from(has_dsync));
-            assert_eq!(synced.linked.count(), u64::from(samples));
+            let counts = Vec::from_iter(synced.measured().map(|(_, latency)| latency.count()));
+            assert_eq!(counts, vec![u64::from(samples); 3 * raw_io.sync_methods().len()]);
         }
         let bytes = fs::read(raw_io.synced_writes_file_path()).unwrap();
-        assert_eq!(bytes.len() as u64, FILE_BLOCKS * BLOCK_BYTES as u64);
-        for (number, block) in bytes.chunks(BLOCK_BYTES).enumerate() {
+        assert_eq!(bytes.len() as u64, FILE_BYTES);
+        let written = bytes.chunks(BLOCK_BYTES).take(90 * raw_io.sync_methods().len());
+        for (number, block) in written.enumerate() {
             assert_eq!(block[..8], ((number * BLOCK_BYTES) as u64).to_le_bytes());
         }
+    }
+
+    #[test]
+    fn a_group_commit_writes_the_appends_of_all_producers_at_once() {
+        let dir = test_dir("synced-groups");
+        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        assert!(raw_io.group_commit(30, 400, Duration::ZERO).unwrap() > 0.0);
+        let bytes = fs::read(raw_io.synced_writes_file_path()).unwrap();
+        let has_position = |at: &usize| bytes[*at..][..8] == (*at as u64).to_le_bytes();
+        let starts = Vec::from_iter((0..32 << 10).step_by(BLOCK_BYTES).filter(has_position));
+        assert_eq!(starts, [0, 12 << 10, 24 << 10]);
     }
 
     #[test]
@@ -200,22 +277,20 @@ mod tests {
         let dir = test_dir("synced-budget");
         let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
         let synced = raw_io.synced_once(1_000_000, Duration::ZERO).unwrap();
-        assert_eq!(synced.linked.count(), u64::from(SAMPLES_BEFORE_METHOD_SWITCH));
+        assert_eq!(synced.best().1.count(), u64::from(SAMPLES_BEFORE_METHOD_SWITCH));
     }
 
     #[test]
-    fn the_best_sync_method_is_the_one_with_the_lower_median_latency() {
+    fn the_best_way_is_the_measured_one_with_the_lowest_median_latency() {
         let mut synced = Synced::default();
         for us in [100, 110, 120] {
-            synced.dsync.record(Duration::from_micros(us));
-            synced.linked.record(Duration::from_micros(us - 20));
+            synced.record(WAYS[1], Duration::from_micros(us));
+            synced.record(WAYS[5], Duration::from_micros(us - 20));
         }
-        assert_eq!(synced.best().0, Method::LinkedFdatasync);
+        assert_eq!(synced.best().0.to_string(), "write+fdatasync, blocking");
         for _ in 0..4 {
-            synced.dsync.record(Duration::from_micros(50));
+            synced.record(WAYS[1], Duration::from_micros(50));
         }
-        assert_eq!(synced.best().0, Method::Dsync);
-        synced.dsync = Latency::default();
-        assert_eq!(synced.best().0, Method::LinkedFdatasync);
+        assert_eq!(synced.best().0.to_string(), "RWF_DSYNC, polled");
     }
 }

@@ -105,8 +105,7 @@ fn limit(phase: &Value, subject: &str) -> Option<String> {
     Some(format!("{subject} {predicate}."))
 }
 
-/// The table's baseline syncs once. Some disks are slower if they sync as they write, and some are
-/// faster.
+/// Some disks are slower if they sync as they write. Older results can also show that they are faster.
 fn effect_of_syncs(run: &Value) -> Option<String> {
     let summary = PhaseSummary::from_run_json(run, "append");
     let (often, name) = summary.periodic_sync_baseline_comparison(&run["append"])?;

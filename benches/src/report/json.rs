@@ -82,7 +82,7 @@ impl Report<'_> {
             "sync_write_p50_us": baseline_median("durable"),
             "sync_write_latency_us": has_synced.then(|| percentiles_json(synced)),
             "sync_write_percentiles_us": has_synced.then(|| percentile_and_latency_us_points(synced)),
-            "sync_write_method": has_synced.then(|| method.name()),
+            "sync_write_method": has_synced.then(|| method.to_string()),
             "sync_writes": has_synced.then(|| synced.count()),
             "block_bytes": settings.baseline_shape.block,
             "depth": settings.baseline_shape.depth,

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::latency::Latency;
-use crate::raw_io::{Granted, Iops, Pages, Synced};
+use crate::raw_io::{Granted, Iops, Method, Pages, Synced, Wait, Way};
 use crate::results::{Pacing, PhaseRound, SameSyncRateBaseline, ThroughputSeries};
 use crate::run::RunEndReason;
 use crate::stats::per_second::PerSecondLatencies;
@@ -80,8 +80,9 @@ fn sample_results() -> RunResults {
     );
     add_sample_rounds(&mut phases[2], 480_000, 900, with_baseline([150.0, 130.0, 140.0], 100.0));
     let mut synced_write_latencies = Synced::default();
-    synced_write_latencies.dsync.record(Duration::from_micros(100));
-    synced_write_latencies.linked.record(Duration::from_micros(130));
+    synced_write_latencies.record(Way(Method::Dsync, Wait::Sleeping), Duration::from_micros(100));
+    synced_write_latencies
+        .record(Way(Method::LinkedFdatasync, Wait::Sleeping), Duration::from_micros(130));
     RunResults {
         phases,
         synced_write_latencies,
@@ -193,6 +194,32 @@ fn appends_that_keep_up_with_synced_raw_writes_are_limited_by_bandwidth() {
     for shown in with_report(&results, render_text_and_html) {
         assert!(shown.contains("Appends are limited by the disk"), "{shown}");
     }
+}
+
+#[test]
+fn each_row_and_its_limit_use_the_fastest_baseline() {
+    let mut results = sample_results();
+    for round in &mut results.phases[0].rounds {
+        // The device writes 100 % of the burst's baseline, and 25 % of the fastest one.
+        round.resource_usage = ResourceUsage::example_for_tests(3 * round.bytes);
+        round.same_sync_rate_baseline = Some(crate::results::SameSyncRateBaseline {
+            raw_io_mb_per_s: 8000.0,
+            raw_io_syncs: 9,
+            raw_io_bytes: round.bytes,
+            engine_syncs: Some(9),
+            engine_bytes: round.bytes,
+            capped: false,
+        });
+        round.use_fastest_baselines();
+    }
+    for round in &mut results.phases[1].rounds {
+        round.workload_matched_baseline_mb_per_s = Some(1800.0);
+        round.use_fastest_baselines();
+    }
+    let json = with_report(&results, |report| report.to_json());
+    assert_eq!(json["append"]["summary"]["with_sync"]["baseline"], 8000.0);
+    assert_eq!(json["append"]["limit"]["resource"], "unknown");
+    assert_eq!(json["poll"]["summary"]["raw"]["share"], 0.5);
 }
 
 #[test]

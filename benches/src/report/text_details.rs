@@ -107,7 +107,7 @@ impl Report<'_> {
     fn describe_baseline(&self, phase: &Phase) -> String {
         let (method, synced) = self.results.synced_write_latencies.best();
         if phase.name == "durable" && synced.count() > 0 {
-            return format!("{}, {}", phase.baseline_name, method.name());
+            return format!("{}, {method}", phase.baseline_name);
         }
         phase.baseline_name.to_owned()
     }

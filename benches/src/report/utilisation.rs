@@ -65,7 +65,11 @@ impl Report<'_> {
         match phase.name {
             "poll" | "verify" => phase.baseline_median(),
             "open_clean" | "open_killed" => None,
-            _ => Some(raw("append")? + raw("catch_up").unwrap_or(0.0)),
+            _ => {
+                let synced = self.phase("append")?.throughput_with_final_sync();
+                let written = raw("append")?.max(synced.map_or(0.0, |it| it.raw_io_mb_per_s));
+                Some(written + raw("catch_up").unwrap_or(0.0))
+            }
         }
     }
 }

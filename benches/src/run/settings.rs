@@ -15,6 +15,8 @@ use crate::raw_io::Shape;
 use crate::results::{Pacing, Phase, PhaseMetric};
 use crate::size;
 
+const MANY_PRODUCERS_BASELINE: &str = "synced writes, one for all producers or one for each";
+
 /// The largest size that the engine gives a journal by default.
 const DEFAULT_JOURNAL_BYTES_MAX: usize = 256 << 20;
 
@@ -203,7 +205,7 @@ impl Settings {
             ..empty_phase(name, operation, PhaseMetric::MbPerS, "sequential read")
         };
         let durable = |name, operation, metric, baseline_name, outstanding| Phase {
-            ack_level: "durable (enforce_fsync)",
+            ack_level: "durable",
             pacing: Pacing::ClosedLoop { outstanding },
             ..empty_phase(name, operation, metric, baseline_name)
         };
@@ -218,24 +220,23 @@ impl Settings {
             )],
             RoundStep::DurableSingleProducer => vec![durable(
                 "durable",
-                "small append from a single producer, acknowledged when durable (enforce_fsync)",
+                "small append from a single producer, acknowledged when durable",
                 PhaseMetric::MedianLatencyUs,
                 "synced write, one at a time",
                 1,
             )],
             RoundStep::DurableSharedPartition => vec![durable(
                 "durable_shared",
-                "small append to a shared partition, acknowledged when durable (enforce_fsync)",
+                "small append to a shared partition, acknowledged when durable",
                 PhaseMetric::OperationsPerS,
-                "synced writes, one at a time; appends that share one go beyond",
+                MANY_PRODUCERS_BASELINE,
                 many,
             )],
             RoundStep::DurableSeparatePartitions => vec![durable(
                 "durable_spread",
-                "small append to the producer's own partition, acknowledged when durable \
-                 (enforce_fsync)",
+                "small append to the producer's own partition, acknowledged when durable",
                 PhaseMetric::OperationsPerS,
-                "synced writes, as many at a time",
+                MANY_PRODUCERS_BASELINE,
                 many,
             )],
             RoundStep::Startup => ["open_clean", "open_killed"].map(startup_phase).into(),

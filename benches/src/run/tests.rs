@@ -260,7 +260,7 @@ fn every_phase_of_every_round_is_measured() {
     let syncs = |phase: &Phase| phase.rounds[1].resource_usage.engine_syncs;
     assert_eq!((syncs(append), syncs(poll), syncs(durable)), (Some(22), Some(0), Some(3)));
     assert_eq!((durable.messages(), durable.user_visible_latency().count()), (6, 6));
-    assert_eq!(results.synced_write_latencies.linked.count(), 6);
+    assert_eq!(results.synced_write_latencies.best().1.count(), 6);
 }
 
 #[test]
@@ -353,7 +353,7 @@ fn a_run_without_the_durable_step_measures_no_durable_appends_or_synced_writes()
     let fewer = Settings { steps: vec![RoundStep::Append, RoundStep::Poll], ..small_settings() };
     let results = run_with_fault("run-written", &fewer, Fault::None).unwrap();
     assert!(results.phase("durable").is_none());
-    assert_eq!(results.synced_write_latencies.linked.count(), 0);
+    assert_eq!(results.synced_write_latencies.best().1.count(), 0);
 }
 
 #[test]

@@ -11,9 +11,9 @@ use crate::support::{empty_test_dir, read_json, run_bench};
 fn scale_and_sweep_results_record_the_machine_and_their_warnings() {
     let dir = empty_test_dir("series");
     for preset in ["scale --shards 2", "sweep --shards 1"] {
-        // The journal is not used with only two partitions, which causes a warning.
+        // The journal is not used for written appends to only two partitions, which causes a warning.
         let flags = "--total 100K --rounds 1 --partitions 2 --batch-messages 10 --journal \
-                     --journal-bytes 256KiB --json a --html page";
+                     --journal-bytes 256KiB --ack written --json a --html page";
         let text = run_bench(&dir, &format!("run {preset} {flags}"), 0);
         let (point, warning) = (&read_json(&dir.join("a"))[1], "No batch went through the journal");
         assert!(point["doubts"].to_string().contains(warning), "{point}");

@@ -154,6 +154,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                 round.synced_engine_and_baseline_mb_per_s,
                 round.same_sync_rate_baseline,
             ) = (matched, synced, equal_syncs);
+            round.use_fastest_baselines();
         }
         for (name, stats, baseline_rate) in [("tail", tail, written), ("catch_up", catch_up, read)]
         {

@@ -55,14 +55,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     ) -> Result<(), RunError> {
         let plan =
             AppendPlan::new(self.settings.durable_phase_producers, 1, 1).without_batch_limit();
-        self.run_durable_producers(
-            state,
-            results,
-            "durable_shared",
-            1,
-            &plan,
-            (1, &[Layout::Regions]),
-        )
+        self.run_durable_producers(state, results, "durable_shared", 1, &plan)
     }
 
     pub(super) fn run_durable_separate_partitions_phase(
@@ -72,13 +65,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     ) -> Result<(), RunError> {
         let producers = self.settings.durable_phase_producers;
         let plan = AppendPlan::new(producers, u32::from(producers), 1).without_batch_limit();
-        let raw_baseline = (usize::from(producers), &[Layout::Files, Layout::Regions][..]);
         let first = self.settings.first_partition_of_durable_spread_phase();
-        self.run_durable_producers(state, results, "durable_spread", first, &plan, raw_baseline)
+        self.run_durable_producers(state, results, "durable_spread", first, &plan)
     }
 
-    /// Runs many producers on the partitions from `first_partition` onwards. The baseline is the
-    /// fastest of the given file layouts.
+    /// Runs many producers on the partitions from `first_partition` onwards.
     fn run_durable_producers(
         &self,
         state: &mut RoundState<O::Engine>,
@@ -86,22 +77,12 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         name: &str,
         first_partition: u32,
         plan: &AppendPlan,
-        (depth, layouts): (usize, &[Layout]),
     ) -> Result<(), RunError> {
         let context = self.round_context(state.number, &self.durable_phase_content);
         let number = state.number;
         let engine = self.ensure_engine_open(state)?;
         let whole = self.settings.durable_phase_time.unwrap_or(DEFAULT_DURABLE_PHASE_TIME);
-        let time = whole / layouts.len() as u32;
-        let raw_baseline = || {
-            let rates = layouts.iter().map(|layout| {
-                let (layout, method) = (*layout, self.baseline.sync_methods()[0]);
-                let many = Many { layout, method, block: BLOCK_BYTES, depth };
-                Ok(self.baseline.synced_many(many, time)?.per_s)
-            });
-            let rates = rates.collect::<Result<Vec<f64>, RawIoError>>();
-            none_if_interrupted(rates.map(|rates| rates.into_iter().fold(0.0, f64::max)))
-        };
+        let raw_baseline = || none_if_interrupted(self.fastest_raw_durable_appends_per_s(whole));
         let (baseline_rate, ((stats, sent), used)) =
             run_baseline_and_engine(self.work_dir, number, raw_baseline, || {
                 self.measure_usage(Some(engine), |start_accounting| {
@@ -118,5 +99,19 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         durable_producers::read_back_and_verify(engine, context, first_partition, &sent)?;
         self.record_phase(results, name, (stats, used), baseline_rate);
         Ok(())
+    }
+
+    /// Tries one synced write for all producers, and one for each, to one file or to a file each.
+    fn fastest_raw_durable_appends_per_s(&self, total_time: Duration) -> Result<f64, RawIoError> {
+        let depth = usize::from(self.settings.durable_phase_producers);
+        let append_bytes = self.durable_phase_content.batch_len_max();
+        let method = self.baseline.sync_methods()[0];
+        let time = total_time / 3;
+        let mut fastest = self.baseline.group_commit(depth, append_bytes, time)?;
+        for layout in [Layout::Files, Layout::Regions] {
+            let many = Many { layout, method, block: BLOCK_BYTES, depth };
+            fastest = fastest.max(self.baseline.synced_many(many, time)?.per_s);
+        }
+        Ok(fastest)
     }
 }

@@ -156,6 +156,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         let baseline_rate = combine_baseline_rates("poll", &read, &mut results.notes);
         if let Some(round) = self.record_phase(results, "poll", polled, baseline_rate) {
             round.workload_matched_baseline_mb_per_s = matched;
+            round.use_fastest_baselines();
         }
         Ok(())
     }
