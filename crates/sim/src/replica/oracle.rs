@@ -212,6 +212,16 @@ impl LogModel {
     }
 }
 
+/// A trim can take effect before an earlier append of its group is readable. A read then finds nothing,
+/// at a new start that was also the end of the log.
+fn is_empty_because_trim_preceded_append(states: &[LogModel], read: &ReadResult) -> bool {
+    let position = read.offsets.start;
+    let mut from_that_end = states.iter().skip_while(|log| log.durable != position);
+    read.offsets.is_empty()
+        && from_that_end.next().is_some_and(|log| log.start < position)
+        && from_that_end.any(|log| log.start == position)
+}
+
 pub(super) struct Oracle {
     enforce_fsync: bool,
     possible_logs: Vec<LogModel>,
@@ -373,7 +383,9 @@ impl Oracle {
         }
         for (index, request, read) in self.unchecked_reads_with_state_index.drain(..) {
             let logs = &self.log_states_during_pipelined_requests[index..];
-            if !logs.iter().any(|log| log.is_valid_read_result_for(&request, &read)) {
+            if !logs.iter().any(|log| log.is_valid_read_result_for(&request, &read))
+                && !is_empty_because_trim_preceded_append(logs, &read)
+            {
                 return Err(format!("{request:?} returned {read:?}, which is wrong for {logs:?}"));
             }
         }
