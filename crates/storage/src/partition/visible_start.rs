@@ -146,7 +146,11 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// deleted, where polls begin.
     pub fn visible_watermarks(&self) -> Watermarks {
         let mut marks = self.watermarks();
-        let end = self.readable_end().clamp(marks.durable(), marks.written());
+        let end = match self.inner.shared.has_replicas() {
+            // A replica's start may not be stored.
+            true => marks.durable(),
+            false => self.readable_end().clamp(marks.durable(), marks.written()),
+        };
         let start = self.inner.view.visible_start.get().clamp(marks.start(), end);
         // A recovery that cannot write serves batches that it does not know to be durable. A power
         // loss cannot affect those among them that are deleted.
