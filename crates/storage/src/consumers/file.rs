@@ -140,8 +140,7 @@ pub(crate) async fn load_offsets<P: Platform>(
             None => LoadedOffsets::Absent,
             Some(Ok(OffsetFile { table: stored, slot, slot_len })) => {
                 let is_blank = bytes.iter().flatten().skip(slot_len).all(|byte| *byte == 0);
-                let needs_new_file = listed.has_temporary_file || has_unreadable_part;
-                let slot_len = if needs_new_file { 0 } else { slot_len };
+                let slot_len = if listed.has_temporary_file { 0 } else { slot_len };
                 offsets_file = OffsetsFileState {
                     last_write_sequence: stored.sequence,
                     next_slot: slot.other(),
@@ -202,7 +201,13 @@ async fn read_file<D: Disk>(
     let mut has_unreadable_part = false;
     while len <= max && (bytes.len() as u64) < len {
         let (at, step) = (bytes.len() as u64, READ_BYTES_MAX.min(SLOT_LEN.max(bytes.len())));
-        match boxed(read_range_double_checked(&file, at..at + step as u64)).await {
+        let read = || boxed(read_range_double_checked(&file, at..at + step as u64));
+        let result = match read().await {
+            // What counts as damage is overwritten, so one error is not enough.
+            Err(error) if error.is_unreadable() => read().await,
+            result => result,
+        };
+        match result {
             Ok(read) if read.is_empty() => break,
             Ok(read) => bytes.extend(read),
             Err(error) if error.is_unreadable() && on_unreadable == OnUnreadable::CountAsDamage => {
@@ -221,6 +226,7 @@ async fn read_file<D: Disk>(
 /// skipped, so that consumer starts again from the beginning, as it would in Iggy.
 async fn import_iggy_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<LoadedOffsets, IoError> {
     let mut entries = Vec::new();
+    let mut has_unreadable_file = false;
     for kind in [ConsumerKind::Consumer, ConsumerKind::ConsumerGroup] {
         let dir = dir.join(IGGY_OFFSETS_DIR).join(names::iggy_offsets_subdir(kind));
         for (name, is_dir) in found(disk.list(&dir).await)?.unwrap_or_default() {
@@ -230,12 +236,15 @@ async fn import_iggy_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<LoadedOffs
             };
             let (path, max) = (dir.join(&name), OFFSET_RECORD_LEN as u64);
             let file = boxed(read_file(disk, &path, max, OnUnreadable::CountAsDamage)).await?;
-            if let Ok(OffsetRecord { offset }) = OffsetRecord::decode(&file.bytes) {
+            // The filler of an unreadable file would pass for an offset without a checksum.
+            if file.has_unreadable_part {
+                has_unreadable_file = true;
+            } else if let Ok(OffsetRecord { offset }) = OffsetRecord::decode(&file.bytes) {
                 entries.push(OffsetEntry { kind, id, name_hash: 0, offset });
             }
         }
     }
-    Ok(if entries.is_empty() {
+    Ok(if entries.is_empty() && !has_unreadable_file {
         LoadedOffsets::Absent
     } else {
         LoadedOffsets::ImportedFromIggy(entries)

@@ -137,6 +137,43 @@ fn an_offset_in_an_unreadable_newer_slot_does_not_return_above_new_messages() {
     }
 }
 
+#[test]
+fn an_offset_that_a_startup_could_not_import_does_not_return_above_new_messages() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        log_with_messages(&sim, 3).await.close().await.unwrap();
+        let path = default_location().dir.join("offsets/consumers/1");
+        sim.disk().put(path, &39_u64.to_le_bytes()).unwrap();
+        sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on("consumers/1").for_ever());
+        let log = open(sim.platform(), small_segment_config()).await;
+        append_and_flush(&log, &batch(4, &[10; 50]), Ack::Durable).await;
+    });
+    sim.disk().lift_all();
+    sim.disk().power_cut(1);
+    sim.run(async {
+        let log = open(sim.platform(), small_segment_config()).await;
+        assert_eq!(log.consumer_offset(consumer(1)).unwrap(), None);
+    });
+}
+
+#[test]
+fn neither_one_failed_read_nor_an_unreadable_older_slot_on_a_full_disk_loses_an_offset() {
+    let fault = || Fault::fail(errno::EIO).of(IoOp::Read).on(OFFSETS_FILE);
+    for fault in [fault().over(4096..8192).for_ever(), fault().over(0..4096).times(1)] {
+        let sim = Sim::new(1);
+        sim.run(async {
+            let log = log_with_messages(&sim, 3).await;
+            log.store_offset(consumer(1), 2, Ack::Durable).await.unwrap();
+            log.close().await.unwrap();
+            sim.disk().set_capacity(sim.disk().used());
+            sim.disk().inject(fault);
+            let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
+            assert!(!report.read_only && report.damage.is_empty(), "{report:?}");
+            assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(2));
+        });
+    }
+}
+
 /// After a failed sync, another one proves nothing about what the killed process has written.
 #[test]
 fn an_offset_stays_lowered_after_a_kill_and_a_failed_sync() {
