@@ -115,6 +115,8 @@ pub struct Tail {
     buffered: Messages,
     /// Limits the polls of a handle's reader.
     share: Option<FetchShare>,
+    /// Set for the only tail of a reader. Of several, the others fetch while one is being read.
+    may_fetch_ahead: bool,
     backwards: Option<Box<Backwards>>,
     /// Set while it has one of a reader's [`turns::Turns`]. It then stops at the end of the log.
     fetches_left_in_turn: Option<u32>,
@@ -203,6 +205,7 @@ impl Tail {
             at_log_end: AtLogEnd::Wait,
             buffered: Messages::default(),
             share: None,
+            may_fetch_ahead: false,
             backwards: None,
             fetches_left_in_turn: None,
             state: TailState::Idle,
@@ -292,10 +295,9 @@ impl Tail {
         self.send_poll(limit.filter(|limit| !limit.allows_whole_batches));
     }
 
-    /// Sends the next poll while the fetched messages are being read. A tail in a turn need not,
-    /// because the other tails of its reader fetch meanwhile.
+    /// Sends the next poll while the fetched messages are being read.
     fn fetch_ahead(&mut self) {
-        if self.fetches_left_in_turn.is_none()
+        if self.may_fetch_ahead
             && !self.is_complete()
             && self.share.as_mut().is_some_and(FetchShare::try_begin_fetch_ahead)
         {

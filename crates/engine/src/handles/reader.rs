@@ -32,7 +32,8 @@ use crate::{Error, Poll, Result};
 /// A reader of several partitions keeps the order within each, but not among them;
 /// [`Record::partition`] tells them apart.
 ///
-/// It fetches one message at first, and more as it goes on, up to about 1 MiB at a time. The readers of
+/// It fetches one message at first, and more as it goes on, up to about 1 MiB at a time. A reader of
+/// one partition then fetches the next MiB while its messages are being taken. The readers of
 /// an engine share 32 MiB, so each fetches less while many of them lag.
 #[must_use = "a reader reads nothing until its messages are taken"]
 pub struct Reader {

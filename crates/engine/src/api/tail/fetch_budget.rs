@@ -9,6 +9,7 @@ use crate::api::poll::DEFAULT_MAX_BYTES;
 
 /// The bytes that all readers of an engine aim to hold. A reader can always fetch one message.
 const BUDGET_BYTES: usize = 32 << 20;
+/// The rest of the budget is left to the readers that have nothing to return.
 const FETCH_AHEAD_BELOW_BYTES: usize = BUDGET_BYTES / 2;
 /// While the budget is used up, a reader gets only this fraction of its fair share. It does not wait
 /// instead, because the others may never continue.
@@ -84,8 +85,7 @@ impl FetchShare {
         FetchLimit { bytes, messages: messages.max(1) as u32, allows_whole_batches: self.is_whole }
     }
 
-    /// Whether the reader may fetch whole batches again before it has taken the last fetch. Only part
-    /// of the budget serves that, so that it does not reduce the fetches of other readers.
+    /// Whether the reader may fetch whole batches again before it has taken the last fetch.
     pub(super) fn try_begin_fetch_ahead(&mut self) -> bool {
         let whole = self.whole_bytes.max(DEFAULT_MAX_BYTES);
         let is_allowed = self.is_whole

@@ -37,7 +37,10 @@ struct OtherTails {
 impl MergedTails {
     pub(crate) fn new(mut tails: Vec<Tail>) -> MergedTails {
         match tails.len() {
-            1 => MergedTails { current: tails.pop(), others: None },
+            1 => {
+                tails[0].may_fetch_ahead = true;
+                MergedTails { current: tails.pop(), others: None }
+            }
             _ => {
                 let mut others = OtherTails::default();
                 others.turns.request(tails);

@@ -83,7 +83,6 @@ impl Tail {
     }
 
     fn release_memory(&mut self) {
-        self.cancel_poll();
         self.buffered = Messages::default();
         self.share.iter_mut().for_each(FetchShare::release);
         self.backwards.iter_mut().for_each(|backwards| backwards.release_memory());
