@@ -27,7 +27,7 @@ fi
 shift || true
 benches=("$@")
 if [[ ${#benches[@]} -eq 0 ]]; then
-    benches=(durable memory allocations partitions hop scan waits)
+    benches=(durable memory allocations partitions hop waits)
 fi
 
 # Build everything first, so that compilation does not disturb the measurements.

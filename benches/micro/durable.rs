@@ -1,4 +1,4 @@
-//! Measures durable appends of small batches against raw synced io_uring writes: with one producer,
+//! Measures durable appends of small batches against raw synced writes: with one producer,
 //! with 64 on one partition, and with 64 that each have their own partition.
 
 use std::process::ExitCode;

@@ -154,7 +154,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "SIZE", default_value = "2MiB")]
     pub(crate) poll_size: Size,
 
-    /// Durable appends per round, and raw synced writes per sync method, each for at most about
+    /// Durable appends per round, and raw synced writes per way to sync, each for at most about
     /// 1 s; 0 skips both
     #[arg(long, value_name = "N", default_value_t = 300)]
     pub(crate) durable_samples: u32,

@@ -19,7 +19,7 @@ use crate::raw_io::{RawIo, RawIoError, Step};
 use crate::run_error::user_message;
 use crate::work_dir::WorkDir;
 
-/// The number of raw synced writes per sync method. The engine test makes up to four times as many
+/// The number of raw synced writes per way to sync. The engine test makes up to four times as many
 /// durable appends.
 const SYNCED_WRITES_PER_METHOD: u32 = 50;
 const TIME_LIMIT: Duration = Duration::from_secs(1);
@@ -48,8 +48,8 @@ pub(super) enum RawIoResult {
     NoDirectIo(String),
     /// Raw I/O failed for any other reason.
     Failed(String),
-    /// Raw I/O works. `synced_write_p50_us` is the median latency of a small synced write with the
-    /// faster method.
+    /// Raw I/O works. `synced_write_p50_us` is the median latency of a small synced write in the
+    /// fastest way.
     Works { synced_write_p50_us: f64, has_registered_buffers: bool },
 }
 

@@ -19,8 +19,7 @@ pub(crate) type EngineError = Box<dyn Error + Send + Sync>;
 /// The two topics of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BenchmarkTopic {
-    /// The main topic. Its appends are acknowledged at the level that `--ack` selects, by default
-    /// when written.
+    /// The main topic. Its appends are acknowledged at the level that `--ack` selects.
     Written,
     /// The topic whose appends are acknowledged when durable.
     Durable,

@@ -26,11 +26,10 @@ const FILE_BYTES: u64 = 8 << 20;
 /// The size limit of a write that serves a group of appends.
 const GROUP_BYTES_MAX: usize = 1 << 20;
 
-/// The number of samples taken before switching methods, so that drift affects both methods
-/// equally.
-const SAMPLES_BEFORE_METHOD_SWITCH: u32 = 25;
+/// The number of samples taken before switching ways, so that drift affects all equally.
+const SAMPLES_PER_TURN: u32 = 25;
 
-/// The minimum number of samples per method, even if the time budget is exceeded.
+/// The minimum number of samples per way, even if the time budget is exceeded.
 const SAMPLES_MIN: u32 = 20;
 
 /// How a small write is made durable.
@@ -162,7 +161,7 @@ pub(super) fn measure_latencies(
     let begun = Instant::now();
     let mut taken = 0;
     while taken < samples && (taken < SAMPLES_MIN || begun.elapsed() < budget) {
-        let turn = SAMPLES_BEFORE_METHOD_SWITCH.min(samples - taken);
+        let turn = SAMPLES_PER_TURN.min(samples - taken);
         for way in WAYS.into_iter().filter(|way| raw_io.sync_methods().contains(&way.0)) {
             for position in positions.by_ref().take(turn as usize) {
                 ring.idle_slot_mut(0)[..8].copy_from_slice(&position.to_le_bytes());
@@ -277,7 +276,7 @@ mod tests {
         let dir = test_dir("synced-budget");
         let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
         let synced = raw_io.synced_once(1_000_000, Duration::ZERO).unwrap();
-        assert_eq!(synced.best().1.count(), u64::from(SAMPLES_BEFORE_METHOD_SWITCH));
+        assert_eq!(synced.best().1.count(), u64::from(SAMPLES_PER_TURN));
     }
 
     #[test]

@@ -89,8 +89,8 @@ impl Report<'_> {
     fn unused_journal_warning(&self) -> Option<String> {
         let journals = self.results.phases.iter().filter_map(Phase::journal_usage);
         (journals.map(|journal| journal.batches).max()? == 0).then(|| {
-            "No batch went through the journal. It takes batches below 16 KiB (8 KiB with \
-             --ack appended, 64 KiB if durable) \
+            "No batch went through the journal. It takes durable batches below 64 KiB. It takes \
+             others below 16 KiB (8 KiB with --ack appended) \
              while more than 8 partitions of a shard receive them, each less than 64 KiB in 5 ms. \
              Raise --partitions or lower --batch-messages."
                 .to_owned()

@@ -28,7 +28,8 @@ const STYLE: &str = include_str!("style.css");
 /// The text of the page's final section, which explains the methodology.
 const METHODOLOGY_HTML: &str = "\
 <p>Each engine phase alternates with the same I/O on a raw io_uring (the raw I/O baseline; \
-blocking threads where io_uring is unavailable) on the same disk, so changes in disk speed affect both. The percentage of raw speed is the engine&#39;s \
+blocking threads where io_uring is unavailable) on the same disk, so changes in disk speed affect both. \
+If several raw ways give the same guarantee, the fastest counts. The percentage of raw speed is the engine&#39;s \
 median divided by the baseline&#39;s. For a latency it is the \
 raw time divided by the engine&#39;s. Its 95 % confidence interval comes from the ratios of \
 the rounds, and needs 6 of them.</p>
