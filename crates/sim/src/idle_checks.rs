@@ -69,14 +69,12 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
         passes += 1;
     }
     let now_us = world.platform().clock().now_us();
-    let due_us = now_us.saturating_sub(RETENTION_PASS_MAX_US);
-    let due_us = (part.has_retention_rule.get() || passes > 0).then_some(due_us);
+    let pass_began_us = now_us.saturating_sub(RETENTION_PASS_MAX_US);
+    let due_us = (part.has_retention_rule.get() || passes > 0).then_some(pass_began_us);
     let mut violation = find_retention_violation(world, partition, &handle, known, due_us).await;
     // Age makes work for an idle log. The pass that has just sealed a segment because of its age, or
     // has just moved the start past one, may not have removed the file yet.
-    if violation.is_some()
-        && due_us.is_some_and(|due_us| part.oracle.borrow().has_batch_expired_in(due_us..=now_us))
-    {
+    if violation.is_some() && part.oracle.borrow().has_batch_expired_in(pass_began_us..=now_us) {
         world.sleep_us(RETENTION_PASS_MAX_US).await;
         violation = find_retention_violation(world, partition, &handle, known, due_us).await;
     }
