@@ -71,6 +71,20 @@ fn a_scan_fetches_ahead_by_one_poll() {
 }
 
 #[test]
+fn what_was_fetched_ahead_is_discarded_by_a_reversal_and_by_a_truncation() {
+    let (engine, orders) = open_log(&fresh_dir("fetch_ahead_discarded"), 8, 100, 10_000);
+    let [reversed, truncated] = [1, 2].map(|readers| {
+        let mut reader = orders.read(..);
+        assert_eq!(reader.by_ref().take(401).count(), 401);
+        until("it fetches ahead", || counts(&engine).polled_messages, |it| *it >= readers * 600);
+        reader
+    });
+    assert!(reversed.rev().map(|record| record.unwrap().offset()).eq((401..800).rev()));
+    orders.truncate(550).wait().unwrap();
+    assert!(truncated.map(|record| record.unwrap().offset()).eq(401..550));
+}
+
+#[test]
 fn a_thousand_lagging_readers_share_one_budget() {
     let (engine, orders) = open_log(&fresh_dir("lagging_readers"), 3, 20, 50_000);
     // Alone, each would have fetched a whole batch by then.
