@@ -148,9 +148,7 @@ fn count_by_call_site(traces: &[&Backtrace]) -> BTreeMap<Blamed, u32> {
         // Ignore allocations for requests to the threads that make blocking file system calls.
         // Those requests preallocate log space in large steps, and are not made for each append.
         let is_file_request = call_site.place.starts_with("fs/file_threads.rs:");
-        // The ring executor boxes an operation where glommio spawns a task for it.
-        let is_task = call_site.place.starts_with("executor/tasks.rs:");
-        if call_site.is_ours() && !is_file_request && !is_task {
+        if call_site.is_ours() && !is_file_request {
             *ours.entry(call_site).or_default() += 1;
         }
     }
@@ -159,18 +157,16 @@ fn count_by_call_site(traces: &[&Backtrace]) -> BTreeMap<Blamed, u32> {
 
 #[test]
 fn appends_in_steady_state_do_not_allocate_in_corelog_code() -> Result<(), Failed> {
-    assert_no_allocations(Runtime::Ring, &CASES)?;
-    // The other cases differ only in code that the runtimes share.
-    assert_no_allocations(Runtime::Glommio, &CASES[..2])
+    [Runtime::Ring, Runtime::Glommio].into_iter().try_for_each(assert_no_allocations)
 }
 
-fn assert_no_allocations(runtime: Runtime, cases: &[AppendCase]) -> Result<(), Failed> {
+fn assert_no_allocations(runtime: Runtime) -> Result<(), Failed> {
     let name = format!("allocations-{}", std::process::id());
     let dir = TempDir(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name));
     let interrupt = Interrupt::on_signals()?;
     let engine = OneShard::open_with(micro::engine(&dir.0).runtime(runtime), &interrupt)?;
     let mut wrong = Vec::new();
-    for case in (0..).zip(cases) {
+    for case in (0..).zip(&CASES) {
         let (topic, AppendCase { description, enforce_fsync, warm_up_appends, .. }) = case;
         // A roll allocates, and so does refilling the cache after it. A young log would roll in every window.
         let segment_bytes = 512 << 20;
@@ -191,6 +187,10 @@ fn assert_no_allocations(runtime: Runtime, cases: &[AppendCase]) -> Result<(), F
         for traces in &windows {
             found = count_corelog_allocations(traces, APPENDS_PER_TRACE_WINDOW);
             found.retain(|call_site, count| *count > overhead.get(call_site).copied().unwrap_or(0));
+            // The ring executor boxes an operation where glommio spawns a task for it.
+            found.retain(|call_site, _| {
+                runtime != Runtime::Ring || !call_site.place.starts_with("executor/tasks.rs:")
+            });
             if found.is_empty() {
                 break;
             }

@@ -137,6 +137,9 @@ fn the_json_report_matches_the_golden_file() {
     // older release's output, so add them here. The expected summaries are computed by the code
     // under test; `the_text_report_matches_the_golden_file` checks their values.
     golden["append"]["limit"]["resource"] = json!("bandwidth");
+    golden["durable"]["answered_when"] = json!("durable");
+    golden["durable"]["operation"] =
+        json!("small append from a single producer, acknowledged when durable");
     golden["machine"]["ext4_journal"] = Value::Null;
     golden["machine"]["file_system_note"] = Value::Null;
     for phase in ["append", "poll", "durable"] {
