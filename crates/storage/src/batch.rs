@@ -1,8 +1,6 @@
 //! The types of an append: the verified batch, the requested durability level, and the
 //! acknowledgement.
 
-use std::sync::{Arc, Mutex, PoisonError};
-
 use bytes::Bytes;
 use corelog_format::{
     Admitted, AsMessage, BATCH_HEADER_LEN, BatchHeader, BuildError, FormatError, admit_with,
@@ -10,6 +8,7 @@ use corelog_format::{
 };
 
 use crate::error::AppendError;
+use crate::scratch::Scratch;
 use crate::sequence::Run;
 use crate::truncation_watch::TruncationWatch;
 
@@ -30,36 +29,6 @@ pub enum Ack {
     Written,
     /// The batch is written and synced. It survives a power loss.
     Durable,
-}
-
-/// A pool of reusable buffers for the checksums that are computed when a batch is admitted
-/// (verified) and needed again when it is stamped (given its offset and timestamp). A buffer is
-/// taken at admission and returned at stamping, possibly on another thread. A producer that appends
-/// steadily therefore allocates nothing here. Clones share the pool.
-#[derive(Debug, Clone, Default)]
-pub struct Scratch {
-    /// The free buffers. The lock is held only for a push or a pop, so neither thread waits for the
-    /// other's work.
-    free_buffers: Arc<Mutex<Vec<Vec<u8>>>>,
-}
-
-/// The maximum number of free buffers in the pool, and the maximum capacity of each: 1 MiB in
-/// total.
-const FREE_BUFFERS_MAX: usize = 64;
-const FREE_BUFFER_BYTES_MAX: usize = 16 << 10;
-
-impl Scratch {
-    fn take_buffer(&self) -> Vec<u8> {
-        let mut free_buffers = self.free_buffers.lock().unwrap_or_else(PoisonError::into_inner);
-        free_buffers.pop().unwrap_or_default()
-    }
-
-    fn return_buffer(&self, buffer: Vec<u8>) {
-        let mut free_buffers = self.free_buffers.lock().unwrap_or_else(PoisonError::into_inner);
-        if free_buffers.len() < FREE_BUFFERS_MAX && buffer.capacity() <= FREE_BUFFER_BYTES_MAX {
-            free_buffers.push(buffer);
-        }
-    }
 }
 
 /// A batch's new header, and its unchanged bytes.
@@ -116,7 +85,7 @@ impl AdmittedBatch {
         if !Admitted::needs_scratch(&bytes) {
             return AdmittedBatch::admit(bytes);
         }
-        let admitted = admit_with(&bytes, scratch.take_buffer())?;
+        let admitted = admit_with(&bytes, scratch.take_checksum_buffer())?;
         let scratch = Some(scratch.clone());
         Ok(AdmittedBatch {
             admitted,
@@ -135,9 +104,13 @@ impl AdmittedBatch {
         messages: impl IntoIterator<Item: AsMessage>,
         scratch: &Scratch,
     ) -> Result<Self, BuildError> {
-        let (bytes, admitted) = build_admitted(messages, || scratch.take_buffer())?;
-        let (scratch, bytes) =
-            (Admitted::needs_scratch(&bytes).then(|| scratch.clone()), bytes.into());
+        let (bytes, admitted) = build_admitted(
+            messages,
+            |len| scratch.take_batch_buffer(len),
+            || scratch.take_checksum_buffer(),
+        )?;
+        let bytes = scratch.share_batch(bytes);
+        let scratch = Admitted::needs_scratch(&bytes).then(|| scratch.clone());
         Ok(AdmittedBatch {
             admitted,
             bytes,
@@ -242,7 +215,7 @@ impl AdmittedBatch {
         let header = self.admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
         let fields = *self.admitted.header();
         if let Some(scratch) = self.scratch_pool {
-            scratch.return_buffer(self.admitted.into_scratch());
+            scratch.return_checksum_buffer(self.admitted.into_scratch());
         }
         StampedParts { encoded_header: header, header: fields, bytes: self.bytes }
     }

@@ -46,6 +46,7 @@ mod recover;
 mod repair_source;
 mod resources;
 mod retention_wait;
+mod scratch;
 mod segment;
 mod semaphore;
 mod sequence;
@@ -57,7 +58,7 @@ mod tier_error;
 mod truncation_watch;
 mod watermarks;
 
-pub use batch::{Ack, AdmittedBatch, AppendResponder, Appended, Position, Scratch};
+pub use batch::{Ack, AdmittedBatch, AppendResponder, Appended, Position};
 pub use condition::{Condition, Event, Operation, Remedy, Verdict};
 pub use config::{
     ACCEPT_LOSS, ConfigError, Location, LogConfig, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
@@ -85,6 +86,7 @@ pub use repair_source::{AcceptedLoss, RepairError, RepairSource, SourceError};
 pub use resources::Shared;
 pub use resources::scheduler::{Devices, IoClass, IoQueueStats};
 pub use retention_wait::{RetentionWait, RetentionWaits};
+pub use scratch::Scratch;
 pub use sequence::{Run, Sequence};
 pub use snapshot_barrier::{RaisedBarrier, SnapshotBarrier};
 pub use stats::{Counts, PartitionStats};

@@ -9,7 +9,7 @@ const CHECKED_CRATES: &[&str] = &["storage", "shard", "runtime", "engine", "brok
 /// The files that may use other locks, below `crates/`. An entry may also be a folder.
 const PATHS_ALLOWED_UNCOUNTED_LOCKS: &[&str] = &[
     // Each lock belongs to one shard, partition, client or thread.
-    "storage/src/batch.rs",
+    "storage/src/scratch.rs",
     "shard/src/transport/",
     "runtime/src/executor/starting_shard.rs",
     "runtime/src/glommio/watchdog.rs",

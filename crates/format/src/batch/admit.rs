@@ -51,16 +51,18 @@ pub fn admit_with(bytes: &[u8], scratch: Vec<u8>) -> Result<Admitted, FormatErro
     validate_batch::<true>(bytes, scratch)
 }
 
-/// Encodes `messages` as one batch and admits it, hashing each message only once. `scratch` returns
-/// a buffer to reuse, as in [`admit_with`]. It is called only if a buffer is needed.
+/// Encodes `messages` as one batch and admits it, hashing each message only once. `allocate` returns
+/// an empty buffer for a batch of the given estimated length. `scratch` returns a buffer to reuse, as in
+/// [`admit_with`], and is called only if one is needed.
 ///
 /// # Errors
 /// The errors of [`BatchBuilder::build`].
 pub fn build_admitted(
     messages: impl IntoIterator<Item: AsMessage>,
+    allocate: impl FnOnce(usize) -> Vec<u8>,
     scratch: impl FnOnce() -> Vec<u8>,
 ) -> Result<(Vec<u8>, Admitted), BuildError> {
-    let bytes = BatchBuilder::build_from(messages)?;
+    let bytes = BatchBuilder::build_from(messages, allocate)?;
     let scratch = if Admitted::needs_scratch(&bytes) { scratch() } else { Vec::new() };
     // The frames need not be hashed again: the builder has just computed their checksums, and no
     // other code has had access to the bytes.

@@ -1,9 +1,8 @@
 //! The batch builder for producers.
 //!
-//! Frames are written directly at their final position. A frame's checksum covers its
-//! `timestamp_delta`, which depends on the batch's earliest message. Until the batch is finished,
-//! the checksum field therefore holds the message's origin timestamp. Finishing fills in the deltas
-//! and checksums in one pass.
+//! Frames are written directly at their final position, and hashed while they are in the CPU's cache.
+//! A frame's checksum covers its `timestamp_delta`, which counts from the batch's earliest message.
+//! That is assumed to be the first one. If it is not, finishing corrects the deltas and checksums.
 
 use crate::USER_HEADERS_BYTES_MAX;
 use crate::checksum::{self, BufferedXxh3};
@@ -36,7 +35,8 @@ pub struct BatchBuilder {
     /// Space for the batch header, followed by the frames. Empty until the first message is pushed.
     bytes: Vec<u8>,
     message_count: u32,
-    /// The earliest and the latest origin timestamp. Valid only if the batch has messages.
+    /// The first, the earliest and the latest origin timestamp. Valid only if the batch has messages.
+    first_origin_timestamp: u64,
     earliest_origin_timestamp: u64,
     latest_origin_timestamp: u64,
     /// The length of the batch that [`BatchBuilder::finish`] has just returned, or 0.
@@ -62,12 +62,14 @@ impl BatchBuilder {
     pub fn build<'a>(
         messages: impl IntoIterator<Item = Message<'a>>,
     ) -> Result<Vec<u8>, BuildError> {
-        BatchBuilder::build_from(messages)
+        BatchBuilder::build_from(messages, Vec::with_capacity)
     }
 
-    /// Like [`BatchBuilder::build`]. It takes no item after the one that is refused.
+    /// Like [`BatchBuilder::build`]. It takes no item after the one that is refused. `allocate`
+    /// returns an empty buffer for a batch of the given estimated length.
     pub(super) fn build_from(
         messages: impl IntoIterator<Item: AsMessage>,
+        allocate: impl FnOnce(usize) -> Vec<u8>,
     ) -> Result<Vec<u8>, BuildError> {
         let mut messages = messages.into_iter();
         let first = messages.next().ok_or(BuildError::Empty)?;
@@ -75,8 +77,8 @@ impl BatchBuilder {
         // Messages tend to have similar sizes, so an estimate from the first message usually avoids
         // reallocations.
         let frames = first.min_frame_len().saturating_mul(messages.size_hint().0.saturating_add(1));
-        let mut builder =
-            BatchBuilder::with_capacity(BATCH_HEADER_LEN + frames.min(PREALLOCATION_BYTES_MAX));
+        let bytes = allocate(BATCH_HEADER_LEN + frames.min(PREALLOCATION_BYTES_MAX));
+        let mut builder = BatchBuilder { bytes, ..BatchBuilder::default() };
         builder.push(first)?;
         messages.try_for_each(|message| builder.push(message.as_message()))?;
         let mut batch = builder.finish()?;
@@ -116,8 +118,6 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Writes a frame, except for its checksum and timestamp delta, which are filled in when the
-    /// batch is finished.
     fn put_frame(&mut self, message: &Message<'_>) -> Result<(), BuildError> {
         let frame_len = message.min_frame_len();
         if self.message_count == 0 {
@@ -126,6 +126,7 @@ impl BatchBuilder {
             let expected = std::mem::take(&mut self.previous_batch_len);
             self.bytes.reserve(expected.max(BATCH_HEADER_LEN + frame_len));
             self.bytes.resize(BATCH_HEADER_LEN, 0);
+            self.first_origin_timestamp = message.origin_timestamp;
         }
         let start = self.bytes.len();
         self.bytes.reserve(frame_len);
@@ -139,16 +140,16 @@ impl BatchBuilder {
         let headers_length = self.bytes.len() - headers_start;
         check_batch_size_limit(start, self.bytes.len())?;
 
-        // The checksum covers the timestamp delta, which is unknown until the batch is finished.
-        // Until then, the checksum field holds the origin timestamp from which the delta is
-        // computed.
-        at::CHECKSUM.put_u64(&mut header, message.origin_timestamp);
+        // The delta of an earlier message wraps around, and does so again when it is corrected.
+        let delta = message.origin_timestamp.wrapping_sub(self.first_origin_timestamp);
+        at::TIMESTAMP_DELTA.put_u32(&mut header, delta as u32);
         at::ID.put_u128(&mut header, message.id);
         at::OFFSET_DELTA.put_u32(&mut header, self.message_count);
         // Both lengths fit in a u32, because `check_batch_size_limit` limits the batch to 64 MiB.
         at::USER_HEADERS_LENGTH.put_u32(&mut header, headers_length as u32);
         at::PAYLOAD_LENGTH.put_u32(&mut header, message.payload.len() as u32);
         self.bytes[start..start + FRAME_HEADER_LEN].copy_from_slice(&header);
+        fill_checksum(&mut self.bytes[start..]);
         Ok(())
     }
 
@@ -204,25 +205,27 @@ impl BatchBuilder {
             batch_checksum: 0,
             message_count: self.message_count,
         };
-        header.batch_checksum = self.fill_frame_timestamps_and_checksums(&header);
+        header.batch_checksum = self.finish_frames(&header);
         self.bytes[..BATCH_HEADER_LEN].copy_from_slice(&header.encode());
         std::mem::swap(&mut self.bytes, out);
         self.clear();
         Ok(())
     }
 
-    /// Writes each frame's time delta and checksum; returns the batch checksum.
-    fn fill_frame_timestamps_and_checksums(&mut self, header: &BatchHeader) -> u64 {
+    /// Makes the frames' deltas count from the earliest message, and returns the batch checksum.
+    fn finish_frames(&mut self, header: &BatchHeader) -> u64 {
         let mut sums = BufferedXxh3::new();
         sums.push(&header.checksummed_bytes());
+        // `push` has rejected any message whose delta would not fit in a u32.
+        let correction = (self.first_origin_timestamp - self.earliest_origin_timestamp) as u32;
         let mut rest = &mut self.bytes[BATCH_HEADER_LEN..];
         while !rest.is_empty() {
-            let len = match Frame::split_first(rest, 0) {
-                Ok((frame, _)) => frame.bytes().len(),
+            let (len, sum) = match Frame::split_first(rest, 0) {
+                Ok((frame, _)) => (frame.bytes().len(), frame.checksum().to_le_bytes()),
                 Err(error) => unreachable!("the builder wrote these frames: {error}"),
             };
             let (frame, after) = rest.split_at_mut(len);
-            sums.push(&fill_timestamp_and_checksum(frame, self.earliest_origin_timestamp));
+            sums.push(&if correction == 0 { sum } else { add_to_delta(frame, correction) });
             rest = after;
         }
         sums.finish()
@@ -249,14 +252,16 @@ fn check_batch_size_limit(start: usize, end: usize) -> Result<(), BuildError> {
     })
 }
 
-/// Converts the origin timestamp in the frame's checksum field into `timestamp_delta`, then writes
-/// and returns the real checksum.
-fn fill_timestamp_and_checksum(frame: &mut [u8], earliest: u64) -> [u8; 8] {
+/// Raises the frame's timestamp delta, and returns its new checksum.
+fn add_to_delta(frame: &mut [u8], us: u32) -> [u8; 8] {
     if let Some(header) = frame.first_chunk_mut::<FRAME_HEADER_LEN>() {
-        let delta = at::CHECKSUM.get_u64(header) - earliest;
-        // `push` has rejected any message whose delta would not fit in a u32.
-        at::TIMESTAMP_DELTA.put_u32(header, delta as u32);
+        let delta = at::TIMESTAMP_DELTA.get_u32(header).wrapping_add(us);
+        at::TIMESTAMP_DELTA.put_u32(header, delta);
     }
+    fill_checksum(frame)
+}
+
+fn fill_checksum(frame: &mut [u8]) -> [u8; 8] {
     let sum = checksum::xxh3(&frame[at::CHECKSUM.end()..]).to_le_bytes();
     frame[at::CHECKSUM.at..at::CHECKSUM.end()].copy_from_slice(&sum);
     sum
