@@ -147,7 +147,7 @@ pub struct SharedLimits {
     /// poll returns every batch may be twice as large. Default 1 MiB.
     pub read_bytes: usize,
     /// The bytes that are read ahead of one sequential reader; 0 disables read-ahead. All readers
-    /// together use at most half of `cache_bytes`. Default 8 MiB.
+    /// together use at most half of `cache_bytes`. Default 4 MiB.
     pub read_ahead_bytes: usize,
     /// The bytes of buffers that polls may hold while they wait for further reads. Above this
     /// limit, a poll returns the messages that it already has. Default 32 MiB.
@@ -170,7 +170,7 @@ impl Default for SharedLimits {
             writes_in_flight: 8,
             flying_bytes: 8 << 20,
             read_bytes: 1 << 20,
-            read_ahead_bytes: 8 << 20,
+            read_ahead_bytes: 4 << 20,
             held_bytes: 32 << 20,
             consumers: 10_000,
             loaded_indexes: 64,

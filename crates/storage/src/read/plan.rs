@@ -171,7 +171,7 @@ impl ReadDemand {
         // `index_step`, may itself exceed a window. Then the window grows only for a reader that
         // has already read that much in sequence.
         let extended_size = if index_step <= size.max(self.sequentially_read_bytes) {
-            (2 * ahead_max).max(size)
+            (4 * ahead_max).max(size)
         } else {
             size
         };

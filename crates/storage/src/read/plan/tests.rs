@@ -224,7 +224,7 @@ fn window_size_and_read_ahead_grow_with_poll_size_and_sequential_reads() {
         let until_offset = if bounded { 77 } else { u64::MAX };
         let expected = WindowLimits {
             window_bytes: size,
-            window_bytes_for_large_batch: 8 << 20,
+            window_bytes_for_large_batch: 16 << 20,
             read_ahead_bytes,
             until_offset,
             fixed_window_bytes: None,
@@ -262,7 +262,7 @@ fn window_size_and_read_ahead_grow_with_poll_size_and_sequential_reads() {
     };
     assert_eq!(
         [long(0), long(300 * KIB), long(2 << 20)],
-        [64 * KIB, 512 * KIB, 8 << 20],
+        [64 * KIB, 512 * KIB, 16 << 20],
         "long steps"
     );
 }
