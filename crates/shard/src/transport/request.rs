@@ -255,6 +255,13 @@ impl Request {
         }
     }
 
+    /// Starts to fetch the beginning of an append's batch from the cache of the producer's CPU.
+    pub(crate) fn prefetch_batch(&self) {
+        if let Request::PartitionOp(_, _, PartitionOp::Append { batch, .. }) = self {
+            corelog_io::prefetch_bytes(batch.bytes().as_ptr(), batch.len().min(1024));
+        }
+    }
+
     /// The request's start time, if it is sampled for timing.
     pub(crate) fn sampled_start(&self) -> Option<SampledRequestStart> {
         match self {

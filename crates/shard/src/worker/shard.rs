@@ -323,6 +323,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         let is_limit_reached = drained.requests >= limits.run_requests.max(1)
             || drained.appended_bytes >= limits.run_bytes.max(1);
         let request = if is_limit_reached { None } else { self.endpoint.inbox.pop() }?;
+        request.prefetch_batch();
         drained.requests += 1;
         drained.appended_bytes += request.batch_len();
         Some(request)

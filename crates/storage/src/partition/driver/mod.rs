@@ -177,7 +177,7 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
             tail_cache: &self.view.tail_cache,
             index: &self.view.active_index,
             now_us: &|| {
-                let now_us = clock.now_us();
+                let now_us = wall_us.get().unwrap_or_else(|| clock.now_us());
                 wall_us.set(Some(now_us));
                 now_us
             },
