@@ -77,9 +77,6 @@ pub(super) struct SyncMethodChooser {
     /// The candidates. The first needs the least CPU, so another is chosen only if its latency is
     /// more than 20 % lower.
     candidate_methods: &'static [SyncMethod],
-    /// No other method is tried while `candidate_methods[0]` is in use and its latency is below
-    /// this.
-    acceptable_latency_us: u64,
     chosen_method: SyncMethod,
     /// The chosen method's latency when the methods were last compared. Slowdowns are measured
     /// against it.
@@ -91,10 +88,9 @@ pub(super) struct SyncMethodChooser {
 }
 
 impl SyncMethodChooser {
-    pub(super) fn new(methods: &'static [SyncMethod], fast_enough_us: u64) -> Self {
+    pub(super) fn new(methods: &'static [SyncMethod]) -> Self {
         SyncMethodChooser {
             candidate_methods: methods,
-            acceptable_latency_us: fast_enough_us,
             chosen_method: methods[0],
             baseline_latency_us: 0,
             latency_windows_by_method: Default::default(),
@@ -137,14 +133,6 @@ impl SyncMethodChooser {
     }
 
     fn start_comparison_if_due(&mut self, latency_us: u64) {
-        if self.chosen_method == self.candidate_methods[0]
-            && latency_us < self.acceptable_latency_us
-        {
-            // Lower the baseline, so that a later slowdown from this latency triggers a comparison
-            // of the methods.
-            self.baseline_latency_us = self.baseline_latency_us.min(latency_us);
-            return;
-        }
         self.windows_since_comparison += 1;
         if self.windows_since_comparison > 1
             && latency_us > SLOWDOWN_FACTOR_TO_REMEASURE * self.baseline_latency_us
@@ -198,7 +186,7 @@ mod tests {
 
     #[test]
     fn the_chooser_follows_the_fastest_sync_method_and_rarely_tries_the_others() {
-        let mut chooser = SyncMethodChooser::new(SyncMethod::ALL, 0);
+        let mut chooser = SyncMethodChooser::new(SyncMethod::ALL);
         // Each row has the latency of each method, the number of writes within which the chooser
         // must adapt, and the index of the expected method. The rows model an idle machine, a busy
         // CPU, an idle machine again, and a drive with slow forced-unit-access (FUA) writes.
@@ -213,15 +201,5 @@ mod tests {
             let uses = simulate_and_count_method_uses(&mut chooser, latencies_us, 20_000);
             assert!(uses[best] >= 19_900, "{latencies_us:?}: {uses:?}");
         }
-    }
-
-    #[test]
-    fn no_other_sync_method_is_tried_while_write_latency_is_acceptable() {
-        let mut chooser = SyncMethodChooser::new(&[SyncMethod::Dsync, SyncMethod::Thread], 1_000);
-        assert_eq!(
-            simulate_and_count_method_uses(&mut chooser, [100, 0, 50], 10_000),
-            [10_000, 0, 0]
-        );
-        assert!(simulate_and_count_method_uses(&mut chooser, [4_000, 0, 150], 100)[2] >= 75);
     }
 }

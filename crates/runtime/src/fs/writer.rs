@@ -4,9 +4,6 @@
 //! therefore trusted only for overwriting blocks that were written and then synced with
 //! `fdatasync`, on ext4 and XFS. Every other durable write is followed by `fdatasync`.
 //! [`WriteOptions::sync_mode`] is the only place that decides this.
-//!
-//! Writes that need no sync may also be made as blocking calls on a helper thread. An asynchronous
-//! write to newly allocated blocks has to wait for a kernel worker, which a busy CPU delays.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -33,9 +30,6 @@ const SMALL_WRITE_BYTES_MAX: usize = 64 << 10;
 /// With at least this many writes in flight, a write uses the method that needs the least CPU. The
 /// entries are for small and large writes.
 const BUSY_QUEUE_DEPTH_BY_SIZE_CLASS: [usize; 2] = [16, 4];
-/// Writes that need no sync are tried on a helper thread only if their latency reaches this,
-/// because faster ones would gain nothing. The entries are for small and large writes.
-const ACCEPTABLE_LATENCY_US_BY_SIZE_CLASS: [u64; 2] = [1_000, 2_500];
 
 /// How a write is made durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,6 +124,7 @@ impl WriteOptions {
             {
                 &[Thread]
             }
+            (.., SyncMode::Never) => &[Dsync],
             (None, true, SyncMode::Fdatasync) => &[WriteThenSync, Thread],
             (.., SyncMode::Fdatasync) => &[WriteThenSync],
             (None, false, SyncMode::DsyncWriteFlag) => &[Dsync, WriteThenSync],
@@ -170,14 +165,8 @@ impl VolumeWriter {
             SyncMode::DsyncWriteFlag,
         ];
         let choosers = all.map(|sync_mode| {
-            let fast_enough_us = if sync_mode == SyncMode::Never {
-                ACCEPTABLE_LATENCY_US_BY_SIZE_CLASS
-            } else {
-                [0; 2]
-            };
-            fast_enough_us.map(|us| {
-                RefCell::new(SyncMethodChooser::new(options.candidate_methods(sync_mode), us))
-            })
+            let methods = options.candidate_methods(sync_mode);
+            std::array::from_fn(|_| RefCell::new(SyncMethodChooser::new(methods)))
         });
         VolumeWriter {
             options,

@@ -7,6 +7,7 @@ use corelog_format::Mark;
 use corelog_io::{Disk, IoError, align_up};
 
 use super::Appender;
+use super::group_commit::GroupCommitState;
 use super::prealloc::Preallocation;
 use super::requests::{PendingRequest, ReadyResponse};
 use super::states::{RollEvent, RollState};
@@ -180,7 +181,7 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(crate) fn on_group_commit_yield_ended(&mut self) {
-        self.group_commit.end_yield();
+        self.group_commit = GroupCommitState::Inactive;
     }
 
     pub(crate) fn on_flush_timer(&mut self) {

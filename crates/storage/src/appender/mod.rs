@@ -213,7 +213,7 @@ impl<D: Disk, A> Appender<D, A> {
         Appender {
             partition_id,
             buffer_sizing: TailBufferSizing::new(limits.write_bytes, config.flush_after),
-            group_commit: GroupCommitState::Inactive(0),
+            group_commit: GroupCommitState::Inactive,
             pending_requests: VecDeque::new(),
             pending_bytes: 0,
             batch_being_copied: None,
@@ -319,7 +319,6 @@ impl<D: Disk, A> Appender<D, A> {
             (None, request) => {
                 if let PendingRequest::Append { batch, .. } = &request {
                     self.pending_bytes += batch.len();
-                    self.group_commit.on_append();
                 }
                 self.pending_requests.push_back(request);
             }
