@@ -3,13 +3,15 @@
 use std::fmt::{self, Display};
 use std::io::{self, Write};
 
+use base64::display::Base64Display;
+use base64::engine::general_purpose::STANDARD;
 use serde::{Serialize, Serializer};
 
 /// The writer that receives output.
 pub(crate) type DynWriter<'w> = &'w mut dyn Write;
 
 /// Writes one value. I/O errors keep their kind, so a closed pipe is still recognised.
-pub(crate) fn write(out: DynWriter<'_>, value: &impl Serialize) -> io::Result<()> {
+pub(crate) fn write(out: &mut (impl Write + ?Sized), value: &impl Serialize) -> io::Result<()> {
     Ok(value.serialize(&mut serde_json::Serializer::with_formatter(out, TerminalSafeFormatter))?)
 }
 
@@ -23,14 +25,18 @@ impl serde_json::ser::Formatter for TerminalSafeFormatter {
         text: &str,
     ) -> io::Result<()> {
         let mut done = 0;
-        // Every C1 control begins with 0xC2 in UTF-8.
-        if text.as_bytes().contains(&0xC2) || text.as_bytes().contains(&0x7F) {
+        // Every C1 control begins with 0xC2 in UTF-8. Unlike `any`, a fold is vectorised.
+        if text.bytes().fold(false, |found, byte| found | (byte == 0xC2) | (byte == 0x7F)) {
             for (at, control) in text.char_indices().filter(|(_, c)| c.is_control()) {
                 write!(out, "{}\\u{:04x}", &text[done..at], u32::from(control))?;
                 done = at + control.len_utf8();
             }
         }
         out.write_all(&text.as_bytes()[done..])
+    }
+
+    fn write_byte_array<W: ?Sized + Write>(&mut self, out: &mut W, bytes: &[u8]) -> io::Result<()> {
+        write!(out, "\"{}\"", Base64(bytes))
     }
 }
 
@@ -65,7 +71,10 @@ impl ListWriter {
 }
 
 /// Writes one value and a newline.
-pub(crate) fn write_line(out: DynWriter<'_>, value: &impl Serialize) -> io::Result<()> {
+pub(crate) fn write_line(
+    out: &mut (impl Write + ?Sized),
+    value: &impl Serialize,
+) -> io::Result<()> {
     write(out, value)?;
     out.write_all(b"\n")
 }
@@ -110,6 +119,21 @@ impl Display for Hex<'_> {
 impl Serialize for Hex<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
+    }
+}
+
+/// Bytes as base64, with padding. In JSON it needs [`write()`], which does not search it for characters to escape.
+pub(crate) struct Base64<'a>(pub(crate) &'a [u8]);
+
+impl Display for Base64<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Base64Display::new(self.0, &STANDARD).fmt(f)
+    }
+}
+
+impl Serialize for Base64<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.0)
     }
 }
 

@@ -5,15 +5,13 @@ use std::borrow::Cow;
 use std::io::{self, Write};
 use std::path::Path;
 
-use base64::display::Base64Display;
-use base64::engine::general_purpose::{GeneralPurpose, STANDARD};
 use clap::ValueEnum;
 use corelog_format::{BatchHeader, Frame};
 use regex::bytes::Regex;
 use serde::Serialize;
 
 use crate::output::excerpt::Excerpt;
-use crate::output::json::{self, DynWriter, Hex, SerializeViaDisplay};
+use crate::output::json::{self, Base64, DynWriter, Hex};
 use crate::output::render::{self, BatchHeaderJson, UserHeadersDisplay};
 use crate::output::style::{Colour, Style};
 use crate::output::time::UtcTimestamp;
@@ -64,7 +62,7 @@ impl RowFormat<'_> {
         write!(out, " {} {names}", style.paint(Colour::FieldName, "topic"))
     }
 
-    fn write_json(self, out: DynWriter<'_>, row: &impl Serialize) -> io::Result<()> {
+    fn write_json(self, out: &mut impl Write, row: &impl Serialize) -> io::Result<()> {
         if self.is_in_json_array { json::write(out, row) } else { json::write_line(out, row) }
     }
 }
@@ -114,12 +112,6 @@ struct MessageRow<'a, M> {
     payload_base64: Option<Base64<'a>>,
 }
 
-type Base64<'a> = SerializeViaDisplay<Base64Display<'a, 'static, GeneralPurpose>>;
-
-fn base64(bytes: &[u8]) -> Base64<'_> {
-    SerializeViaDisplay(Base64Display::new(bytes, &STANDARD))
-}
-
 /// Whether the row of a message needs a warning. Pass it to `Session::warn_if_payload_is_not_utf8`.
 #[must_use]
 pub(crate) enum PayloadUtf8Status {
@@ -140,16 +132,19 @@ enum EncodedPayload<'a> {
 
 fn encode(payload: &[u8], encoding: PayloadEncoding) -> Option<EncodedPayload<'_>> {
     match encoding {
-        PayloadEncoding::Text => Some(EncodedPayload::Text(String::from_utf8_lossy(payload))),
+        // Validating is several times faster than the lossy conversion.
+        PayloadEncoding::Text => Some(EncodedPayload::Text(
+            str::from_utf8(payload).map_or_else(|_| String::from_utf8_lossy(payload), Cow::from),
+        )),
         PayloadEncoding::Hex => Some(EncodedPayload::Hex(Hex(payload))),
-        PayloadEncoding::Base64 => Some(EncodedPayload::Base64(base64(payload))),
+        PayloadEncoding::Base64 => Some(EncodedPayload::Base64(Base64(payload))),
         PayloadEncoding::None => None,
     }
 }
 
 /// Prints the line for the batch at file position `at`.
 pub(crate) fn write_batch_row(
-    out: &mut dyn Write,
+    out: &mut impl Write,
     path: &Path,
     at: u64,
     header: &BatchHeader,
@@ -193,7 +188,7 @@ pub(crate) fn write_batch_row(
 
 /// Prints the line for one message. `at` is the file position of its batch.
 pub(crate) fn write_message_row(
-    out: &mut dyn Write,
+    out: &mut impl Write,
     at: u64,
     header: &BatchHeader,
     frame: &Frame<'_>,
@@ -212,7 +207,7 @@ pub(crate) fn write_message_row(
             base_timestamp: header.base_timestamp,
             message: render::message_json(header, frame),
             payload,
-            payload_base64: is_lossy.then(|| base64(frame.payload())),
+            payload_base64: is_lossy.then(|| Base64(frame.payload())),
         };
         row_format.write_json(out, &row)?;
         let offset = render::message_offset(header, frame);
@@ -266,7 +261,7 @@ fn write_text_payload(
             write!(out, " {}", style.paint(Colour::UserData, format_args!("{text:?}")))
         }
         Some(EncodedPayload::Hex(hex)) => write!(out, " {hex}"),
-        Some(EncodedPayload::Base64(SerializeViaDisplay(base64))) => write!(out, " {base64}"),
+        Some(EncodedPayload::Base64(base64)) => write!(out, " {base64}"),
     }
 }
 

@@ -85,6 +85,7 @@ fn split_into_independent_logs(partition: &Partition) -> Vec<Partition> {
 #[derive(Default)]
 struct OpenFiles {
     sources: HashMap<PathBuf, Source>,
+    last_opened: PathBuf,
     read_bytes: u64,
 }
 
@@ -96,12 +97,16 @@ impl OpenFiles {
         access: AccessOptions,
     ) -> Result<Batch<'_>, Failure> {
         let LocatedBatchHeader { file, position, header, .. } = entry;
-        if self.sources.len() > OPEN_FILES_MAX || self.read_bytes > BYTES_READ_BEFORE_CLOSING_FILES
-        {
+        if self.read_bytes > BYTES_READ_BEFORE_CLOSING_FILES {
             *self = OpenFiles::default();
         }
         self.read_bytes += header.batch_length;
         if !self.sources.contains_key(&file.path) {
+            // Partitions take turns, so the file that was just read is needed last.
+            if self.sources.len() >= OPEN_FILES_MAX {
+                self.sources.remove(&self.last_opened);
+            }
+            self.last_opened.clone_from(&file.path);
             self.sources
                 .insert(file.path.clone(), file.open(AccessOptions { use_mmap: false, ..access })?);
         }

@@ -18,7 +18,7 @@ use crate::source::Source;
 const BUFFERED_BATCH_BOUNDARIES_MAX: usize = 1 << 16;
 
 /// The minimum and maximum number of bytes that one pass covers when an index is used. The range
-/// doubles with each pass.
+/// grows eightfold with each pass, because checking an index entry may read 64 MiB of headers.
 const BACKWARD_STEP_BYTES_MIN: u64 = 1 << 20;
 const BACKWARD_STEP_BYTES_MAX: u64 = 64 << 20;
 
@@ -63,7 +63,7 @@ impl ReverseWalk<'_> {
                 return Ok(Flow::Continue);
             }
             upto = from.position;
-            bytes = (2 * bytes).clamp(BACKWARD_STEP_BYTES_MIN, BACKWARD_STEP_BYTES_MAX);
+            bytes = (8 * bytes).clamp(BACKWARD_STEP_BYTES_MIN, BACKWARD_STEP_BYTES_MAX);
         }
     }
 
