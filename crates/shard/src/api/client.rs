@@ -302,15 +302,13 @@ impl Client {
         // Reserve capacity before verifying the batch, so that an overloaded engine does not verify
         // batches that it will refuse.
         let waiting = handle.append_replies.budget().waiters.reserved_capacity().requests;
-        // Asking the mailbox costs both threads a cache miss, and the delivery also finds it full.
-        let asks_mailbox = waiting > 0 || !matches!(batch, UnsentBatch::Verified(_));
-        let is_full = asks_mailbox && route.is_mailbox_full(handle, waiting);
-        let capacity = match is_full && !handle.append_replies.is_closed() {
-            true => Err(Unavailable::Busy),
-            false => handle
-                .append_replies
-                .try_acquire_permit(Some((&self.budget, handle.index)), batch.len()),
-        };
+        let capacity =
+            match route.is_mailbox_full(handle, waiting) && !handle.append_replies.is_closed() {
+                true => Err(Unavailable::Busy),
+                false => handle
+                    .append_replies
+                    .try_acquire_permit(Some((&self.budget, handle.index)), batch.len()),
+            };
         let permit = match capacity {
             Ok(permit) => permit,
             Err(why) => return Submission::refused(why.into(), Some(batch)),

@@ -63,7 +63,7 @@ pub(crate) struct ShardHandle {
     mailbox: Sender<Request>,
     /// The queue through which other threads wake this shard's tasks.
     pub(crate) wake_queue: Arc<RemoteWakeQueue>,
-    /// Reusable memory for the checksums of the batches that are sent to this shard.
+    /// Reusable memory for the batches that are built for this shard, and for the checksums of all.
     pub(crate) checksum_scratch: Scratch,
     pub(crate) truncation_watchers: WatchersByPartition,
     pub(crate) append_replies: Arc<ReplyTable<corelog_storage::Appended, AppendError>>,
