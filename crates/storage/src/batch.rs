@@ -99,7 +99,7 @@ impl AdmittedBatch {
     }
 
     /// Encodes `messages` as one batch, hashing each only once. It uses `scratch` like
-    /// [`AdmittedBatch::admit_in`].
+    /// [`AdmittedBatch::admit_in`], and also for the bytes of a large batch.
     pub fn build_in(
         messages: impl IntoIterator<Item: AsMessage>,
         scratch: &Scratch,

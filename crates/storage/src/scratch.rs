@@ -10,6 +10,8 @@ use bytes::Bytes;
 const REUSED_BATCH_BYTES_MIN: usize = 64 << 10;
 const FREE_BATCH_BYTES_MAX: usize = 4 << 20;
 const FREE_CHECKSUM_BYTES_MAX: usize = 1 << 20;
+/// A longer buffer is freed, because a small batch would otherwise hold it.
+const CHECKSUM_BUFFER_BYTES_MAX: usize = 16 << 10;
 
 /// Pools of buffers for large batches, and for the checksums that are computed when a batch is
 /// admitted (verified) and needed again when it is stamped (given its offset and timestamp). Clones
@@ -29,7 +31,9 @@ impl Scratch {
     }
 
     pub(crate) fn return_checksum_buffer(&self, buffer: Vec<u8>) {
-        self.0.checksums.put(buffer);
+        if buffer.capacity() <= CHECKSUM_BUFFER_BYTES_MAX {
+            self.0.checksums.put(buffer);
+        }
     }
 
     /// Returns an empty buffer with room for `len` bytes.
