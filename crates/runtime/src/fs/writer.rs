@@ -119,12 +119,8 @@ impl WriteOptions {
         // On epoll, every write already runs on a thread.
         let tries_thread = self.may_write_on_helper_thread && self.runtime != Runtime::Epoll;
         match (self.configured_sync_method, tries_thread, sync_mode) {
-            (Some(Thread), ..)
-                if self.may_write_on_helper_thread || sync_mode == SyncMode::Never =>
-            {
-                &[Thread]
-            }
             (.., SyncMode::Never) => &[Dsync],
+            (Some(Thread), ..) if self.may_write_on_helper_thread => &[Thread],
             (None, true, SyncMode::Fdatasync) => &[WriteThenSync, Thread],
             (.., SyncMode::Fdatasync) => &[WriteThenSync],
             (None, false, SyncMode::DsyncWriteFlag) => &[Dsync, WriteThenSync],
