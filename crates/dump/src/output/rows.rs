@@ -132,10 +132,7 @@ enum EncodedPayload<'a> {
 
 fn encode(payload: &[u8], encoding: PayloadEncoding) -> Option<EncodedPayload<'_>> {
     match encoding {
-        // Validating is several times faster than the lossy conversion.
-        PayloadEncoding::Text => Some(EncodedPayload::Text(
-            str::from_utf8(payload).map_or_else(|_| String::from_utf8_lossy(payload), Cow::from),
-        )),
+        PayloadEncoding::Text => Some(EncodedPayload::Text(String::from_utf8_lossy(payload))),
         PayloadEncoding::Hex => Some(EncodedPayload::Hex(Hex(payload))),
         PayloadEncoding::Base64 => Some(EncodedPayload::Base64(Base64(payload))),
         PayloadEncoding::None => None,

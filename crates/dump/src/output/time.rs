@@ -30,18 +30,9 @@ impl fmt::Display for UtcTimestamp {
         let of_day = seconds % SECONDS_PER_DAY;
         let (hour, minute, second) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
         let us = self.0 % US_PER_SECOND;
-        // Each line has two timestamps, and `format!` would take a third of its time.
-        let mut text = *b"000000-00-00T00:00:00.000000Z";
-        for (mut value, end) in
-            [(year, 6), (month, 9), (day, 12), (hour, 15), (minute, 18), (second, 21), (us, 28)]
-        {
-            for digit in text[..end].iter_mut().rev().take_while(|it| it.is_ascii_digit()) {
-                *digit += (value % 10) as u8;
-                value /= 10;
-            }
-        }
-        let leading_zeros = text[..2].iter().take_while(|digit| **digit == b'0').count();
-        f.pad(str::from_utf8(&text[leading_zeros..]).map_err(|_| fmt::Error)?)
+        let text =
+            format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{us:06}Z");
+        f.pad(&text)
     }
 }
 

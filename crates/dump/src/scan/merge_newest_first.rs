@@ -19,9 +19,6 @@ const OPEN_FILES_MAX: usize = 128;
 /// An open file keeps a buffer as large as its largest batch. To bound memory, all files are closed
 /// after this many bytes have been read.
 const BYTES_READ_BEFORE_CLOSING_FILES: u64 = 32 << 20;
-/// Closing a file to open another counts as reading this much, so that files which are no longer
-/// read do not keep their places for long.
-const BYTES_PER_EVICTION: u64 = 32 << 10;
 
 /// Like [`for_each_batch`], but merges the partitions by timestamp, newest first. Within a
 /// partition, offsets descend even if its timestamps do not.
@@ -88,7 +85,6 @@ fn split_into_independent_logs(partition: &Partition) -> Vec<Partition> {
 #[derive(Default)]
 struct OpenFiles {
     sources: HashMap<PathBuf, Source>,
-    last_opened: PathBuf,
     read_bytes: u64,
 }
 
@@ -107,10 +103,10 @@ impl OpenFiles {
         if !self.sources.contains_key(&file.path) {
             // Partitions take turns, so evicting the oldest file would evict the one that is needed next.
             if self.sources.len() >= OPEN_FILES_MAX {
-                self.sources.remove(&self.last_opened);
-                self.read_bytes += BYTES_PER_EVICTION;
+                let evicted = fastrand::Rng::with_seed(self.read_bytes).choice(self.sources.keys());
+                let evicted = evicted.expect("files are open").clone();
+                self.sources.remove(&evicted);
             }
-            self.last_opened.clone_from(&file.path);
             self.sources
                 .insert(file.path.clone(), file.open(AccessOptions { use_mmap: false, ..access })?);
         }

@@ -4,6 +4,7 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use corelog_format::{IndexEntry, segment_file_name};
 use corelog_testkit::{sample_or_full_size, selected_sample_index};
@@ -182,6 +183,30 @@ fn reverse_prints_the_same_rows_backwards_for_any_selection() {
             assert_eq!(forwards, backwards, "{flags:?}");
         }
     }
+}
+
+#[test]
+fn reverse_merges_more_partitions_than_it_may_open_files() {
+    const PARTITIONS: u64 = 300;
+    let scratch = ScratchDir::new();
+    for id in 0..PARTITIONS {
+        Segment::new(id, 0, &[1; 3])
+            .write(&scratch, &format!("streams/0/topics/0/partitions/{id}"));
+    }
+    let output = Command::new("sh")
+        .args(["-c", "ulimit -n 200 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_corelog-dump")])
+        .args(["show", "--ndjson", "--reverse"])
+        .arg(scratch.path())
+        .output()
+        .expect("it runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let rows = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
+    let shown: Vec<_> = rows
+        .map(|row| row.expect("JSON"))
+        .map(|row| (u64_field(&row, "base_offset"), u64_field(&row, "partition_id")))
+        .collect();
+    let expected = (0..3).flat_map(|offset| (0..PARTITIONS).map(move |id| (offset, id)));
+    assert_eq!(shown, expected.rev().collect::<Vec<_>>());
 }
 
 #[test]
