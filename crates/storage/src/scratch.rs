@@ -8,8 +8,9 @@ use bytes::Bytes;
 /// The allocator reuses the memory of shorter batches by itself. That of longer ones it returns to
 /// the kernel, so that each page would fault again.
 const REUSED_BATCH_BYTES_MIN: usize = 64 << 10;
-const FREE_BATCH_BYTES_MAX: usize = 4 << 20;
-const FREE_CHECKSUM_BYTES_MAX: usize = 1 << 20;
+/// The limits of each pool.
+const FREE_BUFFERS_MAX: usize = 64;
+const FREE_BYTES_MAX: usize = 4 << 20;
 /// A longer buffer is freed, because a small batch would otherwise hold it.
 const CHECKSUM_BUFFER_BYTES_MAX: usize = 16 << 10;
 
@@ -21,8 +22,8 @@ pub struct Scratch(Arc<Pools>);
 
 #[derive(Debug, Default)]
 struct Pools {
-    batches: Pool<FREE_BATCH_BYTES_MAX>,
-    checksums: Pool<FREE_CHECKSUM_BYTES_MAX>,
+    batches: Pool,
+    checksums: Pool,
 }
 
 impl Scratch {
@@ -66,10 +67,10 @@ impl Drop for PooledBatch {
     }
 }
 
-/// Keeps free buffers with a total capacity of at most `BYTES_MAX`. The lock is held only for a push or
-/// a pop, so neither thread waits for the other's work.
+/// Keeps free buffers. The lock is held only for a push or a pop, so neither thread waits for the
+/// other's work.
 #[derive(Debug, Default)]
-struct Pool<const BYTES_MAX: usize>(Mutex<FreeBuffers>);
+struct Pool(Mutex<FreeBuffers>);
 
 #[derive(Debug, Default)]
 struct FreeBuffers {
@@ -77,7 +78,7 @@ struct FreeBuffers {
     capacity_bytes: usize,
 }
 
-impl<const BYTES_MAX: usize> Pool<BYTES_MAX> {
+impl Pool {
     fn take(&self) -> Vec<u8> {
         let mut free = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let buffer = free.buffers.pop().unwrap_or_default();
@@ -88,7 +89,9 @@ impl<const BYTES_MAX: usize> Pool<BYTES_MAX> {
     fn put(&self, mut buffer: Vec<u8>) {
         buffer.clear();
         let mut free = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if free.capacity_bytes + buffer.capacity() <= BYTES_MAX {
+        if free.buffers.len() < FREE_BUFFERS_MAX
+            && free.capacity_bytes + buffer.capacity() <= FREE_BYTES_MAX
+        {
             free.capacity_bytes += buffer.capacity();
             free.buffers.push(buffer);
         }
@@ -101,7 +104,7 @@ mod tests {
 
     #[test]
     fn a_large_batchs_buffer_is_reused_after_its_last_use_within_the_pools_limit() {
-        const LEN: usize = FREE_BATCH_BYTES_MAX / 4;
+        const LEN: usize = FREE_BYTES_MAX / 4;
         let scratch = Scratch::default();
         let batches: Vec<_> = (0..6).map(|_| scratch.share_batch(vec![7; LEN])).collect();
         let held = batches[0].slice(..1);
@@ -111,5 +114,13 @@ mod tests {
         let capacities: Vec<_> = taken.iter().map(Vec::capacity).collect();
         assert_eq!(capacities, [LEN, LEN, LEN, LEN, LEN / 2]);
         assert!(taken.iter().all(|it| it.is_empty() && it.as_ptr() != held.as_ptr()));
+    }
+
+    #[test]
+    fn a_burst_of_small_batches_leaves_few_checksum_buffers() {
+        let scratch = Scratch::default();
+        (0..1000).for_each(|_| scratch.return_checksum_buffer(Vec::with_capacity(80)));
+        let kept = (0..1000).filter(|_| scratch.take_checksum_buffer().capacity() > 0);
+        assert_eq!(kept.count(), FREE_BUFFERS_MAX);
     }
 }

@@ -185,10 +185,7 @@ impl Client {
         partition: PartitionId,
         messages: impl IntoIterator<Item: AsMessage>,
     ) -> Result<AdmittedBatch, AppendError> {
-        let built = AdmittedBatch::build_in(
-            messages,
-            &self.shards.owner_handle(partition).checksum_scratch,
-        );
+        let built = AdmittedBatch::build_in(messages, &self.shards.owner_handle(partition).scratch);
         built.map_err(AppendError::Build)
     }
 
@@ -313,7 +310,7 @@ impl Client {
             Ok(permit) => permit,
             Err(why) => return Submission::refused(why.into(), Some(batch)),
         };
-        let batch = match batch.verify(&handle.checksum_scratch) {
+        let batch = match batch.verify(&handle.scratch) {
             Ok(batch) => batch,
             Err(error) => return Submission::refused(error, None),
         };

@@ -118,8 +118,7 @@ impl Client {
         loop {
             let (_tickets, call_and_reply) =
                 handle.watchdog.acquire(wait).await.ok_or(Unavailable::Closed)??;
-            let (admitted, epoch) =
-                (batch.verify(&handle.checksum_scratch)?, self.deletion_epoch(route));
+            let (admitted, epoch) = (batch.verify(&handle.scratch)?, self.deletion_epoch(route));
             match continue_if_busy(deliver_append(
                 route,
                 handle,

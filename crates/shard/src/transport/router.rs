@@ -64,7 +64,7 @@ pub(crate) struct ShardHandle {
     /// The queue through which other threads wake this shard's tasks.
     pub(crate) wake_queue: Arc<RemoteWakeQueue>,
     /// Reusable memory for the batches that are built for this shard, and for the checksums of all.
-    pub(crate) checksum_scratch: Scratch,
+    pub(crate) scratch: Scratch,
     pub(crate) truncation_watchers: WatchersByPartition,
     pub(crate) append_replies: Arc<ReplyTable<corelog_storage::Appended, AppendError>>,
     /// Takes reserved capacity back from waiting sends that are no longer polled.
@@ -461,7 +461,7 @@ impl ShardHandle {
             mailbox_full_count: AtomicU64::new(0),
             mailbox: sender,
             truncation_watchers: WatchersByPartition::default(),
-            checksum_scratch: Scratch::default(),
+            scratch: Scratch::default(),
             append_replies: tables.add_with(
                 limits.appends_in_flight,
                 limits.append_bytes_in_flight,
