@@ -181,13 +181,14 @@ impl VolumeWriter {
     ) -> WritePlan {
         let sync_mode = self.options.sync_mode(open_options, overwrites_synced_blocks);
         let size = usize::from(len > SMALL_WRITE_BYTES_MAX);
-        let measured_size_class =
-            (self.writes_in_flight.count() < BUSY_QUEUE_DEPTH_BY_SIZE_CLASS[size]).then_some(size);
-        let method = match (measured_size_class, self.options.candidate_methods(sync_mode)[0]) {
+        let candidates = self.options.candidate_methods(sync_mode);
+        let is_busy = self.writes_in_flight.count() >= BUSY_QUEUE_DEPTH_BY_SIZE_CLASS[size];
+        let measured_size_class = (candidates.len() > 1 && !is_busy).then_some(size);
+        let method = match (measured_size_class, candidates[0]) {
             (Some(size), _) => self.choosers_by_mode_and_size[sync_mode as usize][size]
                 .borrow()
                 .method_for_next_write(),
-            (None, Thread) => Dsync,
+            (None, Thread) if is_busy => Dsync,
             (None, first) => first,
         };
         WritePlan {
