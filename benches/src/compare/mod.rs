@@ -175,7 +175,7 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
         warnings.push(format!("no per-round values, and therefore no interval, for: {keys}"));
     }
     warnings.extend(round_size_warning(a, b));
-    warnings.extend(baseline_change_warning(&rows));
+    warnings.extend(baseline_method_warning(a, b).or_else(|| baseline_change_warning(&rows)));
     for side in [a, b] {
         if side.runs.iter().any(|run| run["program"]["optimised"] == json!(false)) {
             warnings.push(format!(
@@ -287,6 +287,16 @@ fn round_size_warning(a: &ResultSet, b: &ResultSet) -> Option<String> {
             HumanBytes(least),
             HumanBytes(most),
         )
+    })
+}
+
+fn baseline_method_warning(a: &ResultSet, b: &ResultSet) -> Option<String> {
+    let mut methods = a.runs.iter().chain(&b.runs).map(|run| &run["program"]["baseline_method"]);
+    let first = methods.next()?;
+    methods.any(|method| method != first).then(|| {
+        "these versions of the benchmark measure raw I/O differently: compare the engine's own \
+         results, and not the shares of raw I/O"
+            .to_owned()
     })
 }
 

@@ -164,12 +164,18 @@ fn a_slower_disk_is_distinguished_from_a_slower_engine() {
     }
     b["ceiling"]["write_mb_per_s"] = json!(1000.0);
     b["ratio"]["append"] = a["ratio"]["append"].clone();
-    let comparison = compare(&single_run_set("a", a), &single_run_set("b", b), 0.99);
+    let a = single_run_set("a", a);
+    let comparison = compare(&a, &single_run_set("b", b.clone()), 0.99);
     assert_eq!(find_row(&comparison, "append.mb_per_s").verdict, Verdict::Worse);
     assert_eq!(find_row(&comparison, "ratio.append").verdict, Verdict::NoDifference);
     assert!(
         comparison.warnings.iter().any(|warning| warning.contains("the raw I/O baseline changed"))
     );
+
+    b["program"]["baseline_method"] = json!(2);
+    let warnings = compare(&a, &single_run_set("b", b), 0.99).warnings.join("\n");
+    assert!(warnings.contains("measure raw I/O differently"), "{warnings}");
+    assert!(!warnings.contains("use the shares"), "{warnings}");
 }
 
 #[test]

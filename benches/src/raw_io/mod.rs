@@ -43,6 +43,9 @@ pub use synced_writes::{Method, Synced, Way};
 pub(crate) use uring_probe::{UringCapabilities, uring_capabilities};
 pub(crate) use workload_matched::WorkloadMatchedBaseline;
 
+/// Increase this when the baselines are measured differently, so that `compare` warns of it.
+pub(crate) const BASELINE_METHOD: u32 = 2;
+
 /// The request size, queue depth and parallelism of a sequential measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shape {

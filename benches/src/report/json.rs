@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::percentile_curve::{percentile_and_latency_us_points, percentiles_json};
 use super::{Report, SCHEMA_VERSION, with_phase_summaries};
+use crate::raw_io::BASELINE_METHOD;
 use crate::raw_io::sweep::kernel_features_json;
 use crate::results::{Pacing, Phase, PhaseRound, THROUGHPUT_SAMPLE_INTERVAL, ThroughputSeries};
 use crate::run::RunEndReason;
@@ -102,6 +103,7 @@ pub(crate) fn build_info_json() -> Value {
         "version": env!("CARGO_PKG_VERSION"),
         "commit": corelog_cli::COMMIT,
         "optimised": !cfg!(debug_assertions),
+        "baseline_method": BASELINE_METHOD,
     })
 }
 

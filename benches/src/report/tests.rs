@@ -128,6 +128,8 @@ fn the_json_report_matches_the_golden_file() {
     // These values depend on the build.
     assert!(json["program"]["version"].take().is_string());
     assert!(json["program"]["optimised"].take().is_boolean());
+    // The golden file also serves as the result of an older release, which lacks this key.
+    assert!(json["program"].as_object_mut().unwrap().remove("baseline_method").unwrap().is_u64());
     // The settings come directly from `Settings::to_json`.
     assert_eq!(json["settings"].take(), Settings::for_tests().to_json(1_048_256));
     json["program"]["commit"].take();
