@@ -122,8 +122,8 @@ pub struct Config {
     pub tier_poll_timeout: Duration,
     /// How often all data is verified; `None` for only on command. Default one week.
     pub scrub_every: Option<Duration>,
-    /// The scrubber's read rate. Default 16 MiB per second.
-    pub scrub_bytes_per_second: usize,
+    /// The read rate of all scrubs. By default, only scheduled ones are limited, to 16 MiB per second.
+    pub scrub_bytes_per_second: Option<usize>,
     /// Replication. Off by default.
     pub cluster: ClusterOptions,
     /// The keys of the options that were set explicitly. These are not scaled to the machine, even
@@ -165,7 +165,7 @@ impl Config {
             tier: TierOptions::default(),
             tier_poll_timeout: Duration::from_secs(10),
             scrub_every: ScrubOptions::default().every,
-            scrub_bytes_per_second: ScrubOptions::default().bytes_per_second as usize,
+            scrub_bytes_per_second: None,
             cluster: ClusterOptions::default(),
             explicitly_set_options: Vec::new(),
         }
@@ -439,8 +439,11 @@ impl Broker {
             .transpose()
             .map_err(StartError::Thread)?;
         let mut scrub = ScrubOptions::default();
-        (scrub.every, scrub.bytes_per_second) =
-            (config.scrub_every, config.scrub_bytes_per_second as u64);
+        scrub.every = config.scrub_every;
+        if let Some(limit) = config.scrub_bytes_per_second {
+            scrub.bytes_per_second = limit as u64;
+            scrub.limits_requested_passes = true;
+        }
         let scrubber =
             Arc::new(Scrubber::start(&engine.client(), scrub).map_err(StartError::Thread)?);
         let control_server =

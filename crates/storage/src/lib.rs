@@ -75,8 +75,8 @@ pub use error::{
 pub use journal::{Journal, JournalConfig, JournalNotice, JournalStats, Recovered, Replay};
 pub use notice::{Notice, Observer};
 pub use partition::{
-    Cut, CutPlan, LogBounds, LogSize, LossQuery, LostRange, NewEnd, Partition, Retention, Scrubbed,
-    SealedSegment, Snapshot, Trimmed,
+    Cut, CutPlan, LogBounds, LogSize, LossQuery, LostRange, NewEnd, Partition, Retention,
+    ScrubMeter, Scrubbed, SealedSegment, Snapshot, Trimmed,
 };
 pub use policy::{HoldingConsumer, OnGap, Policy, RetentionHold};
 pub use provisional_commit::ProvisionalCommit;

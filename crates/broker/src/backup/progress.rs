@@ -35,10 +35,13 @@ impl Measurement {
     pub(super) fn of_scrub(client: &Client, scrubber: &Scrubber, is_tiered: bool) -> Measurement {
         // The object of a sealed local segment is read too.
         let copies = |figures: &LogSize| if is_tiered && figures.segments > 1 { 2 } else { 1 };
+        let options = scrubber.options();
         Measurement {
             bytes: scrubber.bytes_read_in_pass(),
             total_bytes: sum_over_partitions(client, |it| local_bytes(it) * copies(it)),
-            bytes_per_second_max: Some(scrubber.options().bytes_per_second),
+            bytes_per_second_max: options
+                .limits_requested_passes
+                .then_some(options.bytes_per_second),
         }
     }
 
@@ -80,9 +83,8 @@ fn sum_over_partitions(client: &Client, bytes: impl Fn(&LogSize) -> u64) -> u64 
 fn limit_note(bytes_per_second: u64) -> String {
     format!(
         "The broker limits scrubs to {}/s. To go faster, restart it with\n\
-         --scrub-bytes-per-second {}MiB and run this command again.",
-        HumanBytes(bytes_per_second),
-        bytes_per_second.div_ceil(1 << 20) * 8
+         --scrub-bytes-per-second auto and run this command again.",
+        HumanBytes(bytes_per_second)
     )
 }
 

@@ -47,7 +47,7 @@ impl Settings {
         if config.acknowledge != Ack::Durable && config.cluster.listen.is_some() {
             return Err("acknowledge must be durable with cluster_listen, because a cluster acknowledges only durable sends".to_owned());
         }
-        if config.scrub_bytes_per_second < 64 << 10 {
+        if config.scrub_bytes_per_second.is_some_and(|limit| limit < 64 << 10) {
             return Err("scrub_bytes_per_second must be at least 64KiB; to stop scrubbing, set scrub_every to off".to_owned());
         }
         let absolute = |path| std::path::absolute(path).ok();

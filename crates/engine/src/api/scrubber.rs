@@ -1,14 +1,14 @@
 //! A thread that requests the verification of every partition, one segment at a time.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use corelog_io::sort;
 use corelog_shard::{ClientLimits, ControlError, PartitionId, ShardThread, Unavailable};
-use corelog_storage::Scrubbed;
+use corelog_storage::{ScrubMeter, Scrubbed};
 use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
 
@@ -29,14 +29,30 @@ pub struct ScrubOptions {
     /// The time from the start of one pass to the next, and before the first; `None` to scrub only on
     /// request. Default one week.
     pub every: Option<Duration>,
-    /// The read rate limit for the whole engine. Default 16 MiB, which covers about 9 TiB in a
-    /// week.
+    /// The read rate limit of a scheduled or resumed pass, for the whole engine. Default 16 MiB, which
+    /// covers about 9 TiB in a week.
     pub bytes_per_second: u64,
+    /// Whether that limit also applies to [`Scrubber::scrub_now`]. By default, such a pass reads as fast
+    /// as the disk and the bucket allow, but has the lowest priority when the disk is busy.
+    pub limits_requested_passes: bool,
 }
 
 impl Default for ScrubOptions {
     fn default() -> Self {
-        ScrubOptions { every: Some(Duration::from_secs(7 * 24 * 3600)), bytes_per_second: 16 << 20 }
+        ScrubOptions {
+            every: Some(Duration::from_secs(7 * 24 * 3600)),
+            bytes_per_second: 16 << 20,
+            limits_requested_passes: false,
+        }
+    }
+}
+
+impl ScrubOptions {
+    /// Call this with the requests locked, so that a new request's limit is not overwritten.
+    fn apply_limit(self, meter: &ScrubMeter, is_requested: bool) {
+        let is_limited = !is_requested || self.limits_requested_passes;
+        let limit = if is_limited { self.bytes_per_second } else { u64::MAX };
+        meter.bytes_per_second.store(limit, Ordering::Relaxed);
     }
 }
 
@@ -50,7 +66,7 @@ pub struct Scrubber {
     /// The worker owns the list, so that its end wakes the callers who wait.
     scrub_now_requests: Weak<ScrubNowRequests>,
     options: ScrubOptions,
-    bytes_read_in_pass: Arc<AtomicU64>,
+    meter: Arc<ScrubMeter>,
     stop_sender_and_thread: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
 }
 
@@ -72,7 +88,8 @@ impl Scrubber {
         }
         let (stop, stopped) = oneshot::channel::<()>();
         let stored = ScrubProgress::load(control.reconciler.dir());
-        let bytes_read_in_pass = Arc::new(AtomicU64::new(stored.map_or(0, |it| it.report.bytes)));
+        let meter = Arc::new(ScrubMeter::new(options.bytes_per_second));
+        meter.bytes_read.store(stored.map_or(0, |it| it.report.bytes), Ordering::Relaxed);
         let mut worker = ScrubWorker {
             client: control.shards.client(&ClientLimits::default()),
             progress: stored.unwrap_or(ScrubProgress {
@@ -82,7 +99,7 @@ impl Scrubber {
             report_waiters: Vec::new(),
             control,
             options,
-            bytes_read_in_pass: Arc::clone(&bytes_read_in_pass),
+            meter: Arc::clone(&meter),
             scrub_now_requests: Arc::default(),
         };
         let requests = Arc::downgrade(&worker.scrub_now_requests);
@@ -101,7 +118,7 @@ impl Scrubber {
         Ok(Scrubber {
             scrub_now_requests: requests,
             options,
-            bytes_read_in_pass,
+            meter,
             stop_sender_and_thread: Mutex::new(Some((stop, thread))),
         })
     }
@@ -110,11 +127,13 @@ impl Scrubber {
     /// byte is read after this call. `None` if the scrubber or the engine stops first, or on a shard's thread.
     pub fn scrub_now(&self) -> Option<ScrubReport> {
         let (done, report) = oneshot::channel();
-        self.scrub_now_requests
-            .upgrade()?
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(done);
+        {
+            let requests = self.scrub_now_requests.upgrade()?;
+            let mut requests = requests.lock().unwrap_or_else(PoisonError::into_inner);
+            requests.push(done);
+            // A pass in progress must first finish its segment.
+            self.options.apply_limit(&self.meter, true);
+        }
         if ShardThread::is_current() { None } else { report.recv().ok() }
     }
 
@@ -130,7 +149,7 @@ impl Scrubber {
         let is_restart_pending = self.scrub_now_requests.upgrade().is_some_and(|requests| {
             !requests.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
         });
-        if is_restart_pending { 0 } else { self.bytes_read_in_pass.load(Ordering::Relaxed) }
+        if is_restart_pending { 0 } else { self.meter.bytes_read.load(Ordering::Relaxed) }
     }
 
     /// Stores the progress and ends the thread.
@@ -188,7 +207,7 @@ struct ScrubWorker {
     client: corelog_shard::Client,
     options: ScrubOptions,
     progress: ScrubProgress,
-    bytes_read_in_pass: Arc<AtomicU64>,
+    meter: Arc<ScrubMeter>,
     scrub_now_requests: Arc<ScrubNowRequests>,
     report_waiters: Vec<oneshot::Sender<ScrubReport>>,
 }
@@ -218,13 +237,14 @@ impl ScrubWorker {
 
     fn try_receive_scrub_requests(&mut self) -> bool {
         let before = self.report_waiters.len();
-        self.report_waiters
-            .append(&mut self.scrub_now_requests.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut requests = self.scrub_now_requests.lock().unwrap_or_else(PoisonError::into_inner);
+        self.report_waiters.append(&mut requests);
+        self.options.apply_limit(&self.meter, !self.report_waiters.is_empty());
         self.report_waiters.len() > before
     }
 
     fn restart_pass(&mut self) {
-        self.bytes_read_in_pass.store(0, Ordering::Relaxed);
+        self.meter.bytes_read.store(0, Ordering::Relaxed);
         let resume_at = Some(ScrubPosition { id: PartitionId::new(0, 0, 0), offset: 0 });
         let report = ScrubReport::default();
         self.progress =
@@ -276,8 +296,7 @@ impl ScrubWorker {
         let (mut skipped, mut attempts) = (Scrubbed::default(), 0);
         let error = loop {
             attempts += 1;
-            let (limit, read) = (self.options.bytes_per_second, &self.bytes_read_in_pass);
-            match self.client.scrub_counting(id, offset, limit, Arc::clone(read)).await {
+            match self.client.scrub_metered(id, offset, Arc::clone(&self.meter)).await {
                 Err(ControlError::Unavailable(Unavailable::Closed)) => return None,
                 _ if self.control.is_incarnation_deleted(id, incarnation) => return Some(skipped),
                 Ok(step) => return Some(step),

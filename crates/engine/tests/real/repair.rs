@@ -97,6 +97,19 @@ fn a_due_scrub_starts_by_itself_and_resumes_after_a_restart() {
     assert_eq!(scrubber.scrub_now().unwrap().bytes, bytes);
 }
 
+#[test]
+fn a_requested_scrub_neither_has_nor_waits_for_the_rate_of_a_scheduled_one() {
+    let dir = fresh_dir("scrub-on-request");
+    let (_engine, client) = open_with_topic(&dir, 1, small_segments_config());
+    let bytes = append_and_read_back(&client).concat().len() as u64;
+    let mut options = ScrubOptions::default();
+    options.every = Some(Duration::ZERO);
+    options.bytes_per_second = 1;
+    let scrubber = Scrubber::start(&client, options).unwrap();
+    until("a scheduled pass", || scrubber.bytes_read_in_pass(), |bytes| *bytes > 0);
+    assert_eq!(scrubber.scrub_now().unwrap().bytes, bytes);
+}
+
 /// A repair source that signals each read, and blocks it until the catalog differs from
 /// `initial_catalog_bytes`.
 struct BlockingRepairSource {

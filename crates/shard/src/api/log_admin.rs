@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use corelog_storage::{
     Ack, ConsumerKey, Cut, Deletion, LogBounds, LossQuery, LostRange, NewEnd, PlannedStart,
-    PollQuery, RepairSource, RetentionHold, Run, Scrubbed, Snapshot, Trimmed, TruncationWatch,
+    PollQuery, RepairSource, RetentionHold, Run, ScrubMeter, Scrubbed, Snapshot, Trimmed,
+    TruncationWatch,
 };
 
 use crate::api::client::{AppendCall, Client, PollCall, UnsentBatch};
@@ -174,19 +174,18 @@ impl Client {
         offset: u64,
         bytes_per_second: u64,
     ) -> Call<Scrubbed, ControlError> {
-        self.scrub_counting(id, offset, bytes_per_second, Arc::default())
+        self.scrub_metered(id, offset, Arc::new(ScrubMeter::new(bytes_per_second)))
     }
 
-    /// See [`corelog_storage::Partition::scrub_counting`].
-    pub fn scrub_counting(
+    /// See [`corelog_storage::Partition::scrub_metered`].
+    pub fn scrub_metered(
         &self,
         id: PartitionId,
         offset: u64,
-        bytes_per_second: u64,
-        bytes_read: Arc<AtomicU64>,
+        meter: Arc<ScrubMeter>,
     ) -> Call<Scrubbed, ControlError> {
         self.call_partition(id, &self.shards().owner_handle(id).scrub_replies, |reply| {
-            PartitionOp::Scrub { offset, bytes_per_second, bytes_read, reply }
+            PartitionOp::Scrub { offset, meter, reply }
         })
     }
 

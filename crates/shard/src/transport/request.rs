@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use corelog_storage::{
     Ack, AdmittedBatch, AppendResponder, Appended, ConsumerKey, Cut, JournalConfig, Location,
@@ -200,8 +199,7 @@ pub(crate) enum PartitionOp {
     },
     Scrub {
         offset: u64,
-        bytes_per_second: u64,
-        bytes_read: Arc<AtomicU64>,
+        meter: Arc<corelog_storage::ScrubMeter>,
         reply: ReplySender<corelog_storage::Scrubbed, ControlError>,
     },
     SetRepairSource {

@@ -539,10 +539,8 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 );
                 Ok(())
             }
-            PartitionOp::Scrub { offset, bytes_per_second, bytes_read, reply } => {
-                let scrubbed = async move {
-                    partition.scrub_counting(offset, bytes_per_second, &bytes_read).await
-                };
+            PartitionOp::Scrub { offset, meter, reply } => {
+                let scrubbed = async move { partition.scrub_metered(offset, &meter).await };
                 self.spawn_control_op(id, scrubbed, ControlError::Log, reply);
                 Ok(())
             }

@@ -41,7 +41,7 @@ pub use log_size::LogSize;
 pub use repair::{LossQuery, LostRange};
 pub use replica::LogBounds;
 pub use retention::Retention;
-pub use scrub::Scrubbed;
+pub use scrub::{ScrubMeter, Scrubbed};
 pub use sealed::SealedSegment;
 pub use snapshot::Snapshot;
 pub use trim::Trimmed;

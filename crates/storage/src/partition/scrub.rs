@@ -23,10 +23,10 @@ use crate::notice::Notice;
 use crate::tier::TierError;
 use crate::tier::remote::DamageState;
 
-/// Rate-limit delays below `THROTTLE_SLEEP_MIN` accumulate. Delays above `THROTTLE_SLEEP_MAX` are
-/// split, so that a close need not wait.
-const THROTTLE_SLEEP_MIN: Duration = Duration::from_millis(2);
-const THROTTLE_SLEEP_MAX: Duration = Duration::from_millis(100);
+/// Rate-limit delays below `THROTTLE_SLEEP_MIN_US` accumulate. Delays above `THROTTLE_SLEEP_MAX_US` are
+/// split, so that a close or a higher limit need not wait.
+const THROTTLE_SLEEP_MIN_US: u64 = 2_000;
+const THROTTLE_SLEEP_MAX_US: u64 = 100_000;
 /// A scrub waits this long for a postponed repair, and then counts the damage as not repaired.
 const POSTPONED_REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of bytes that the rate limit charges for one segment's requests, in addition to the
@@ -49,6 +49,22 @@ pub struct Scrubbed {
     pub unchecked: u64,
 }
 
+/// The rate limit and the progress of a scrub. Other threads may change and read them while it runs.
+#[derive(Debug)]
+pub struct ScrubMeter {
+    /// The limit on reads.
+    pub bytes_per_second: AtomicU64,
+    /// The scrub adds to this while it reads.
+    pub bytes_read: AtomicU64,
+}
+
+impl ScrubMeter {
+    /// Returns a meter with this limit, at which nothing has been read.
+    pub fn new(bytes_per_second: u64) -> ScrubMeter {
+        ScrubMeter { bytes_per_second: bytes_per_second.into(), bytes_read: AtomicU64::new(0) }
+    }
+}
+
 impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Verifies the segment that holds `offset`, or the first one, and waits for one attempt to repair it.
     /// Its object is downloaded if the segment is local too, and otherwise only checked for its length. The
@@ -57,38 +73,34 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// # Errors
     /// The partition was closed.
     pub async fn scrub(&self, offset: u64, bytes_per_second: u64) -> Result<Scrubbed, LogError> {
-        self.scrub_counting(offset, bytes_per_second, &AtomicU64::new(0)).await
+        self.scrub_metered(offset, &ScrubMeter::new(bytes_per_second)).await
     }
 
-    /// Like [`Partition::scrub`], and adds to `bytes_read` while it reads.
+    /// Like [`Partition::scrub`], but shares its limit and its progress through `meter`.
     ///
     /// # Errors
     /// The partition was closed.
-    pub async fn scrub_counting(
+    pub async fn scrub_metered(
         &self,
         offset: u64,
-        bytes_per_second: u64,
-        bytes_read: &AtomicU64,
+        meter: &ScrubMeter,
     ) -> Result<Scrubbed, LogError> {
-        let scrub = self.scrub_one_segment(offset, bytes_per_second, bytes_read);
+        let scrub = self.scrub_one_segment(offset, meter);
         self.inner.run_until_closed(scrub).await
     }
 
     async fn scrub_one_segment(
         &self,
         offset: u64,
-        bytes_per_second: u64,
-        bytes_read: &AtomicU64,
+        meter: &ScrubMeter,
     ) -> Result<Scrubbed, LogError> {
         let (inner, repairer) = (&self.inner, self.inner.repairer());
-        let (pending_delay, result) = Default::default();
         let scrub = Scrub {
             inner,
             repairer,
-            bytes_per_second,
-            bytes_read,
-            pending_throttle_delay: pending_delay,
-            result,
+            meter,
+            throttle_debt: Cell::new(0),
+            result: RefCell::default(),
         };
         let offset = offset.max(self.watermarks().start());
         let next = match inner.files.base_offset_of_segment_containing(offset) {
@@ -127,30 +139,29 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
 struct Scrub<'a, P: Platform, A: AppendResponder> {
     inner: &'a Rc<Inner<P, A>>,
     repairer: &'a Rc<Repairer<P>>,
-    bytes_per_second: u64,
-    bytes_read: &'a AtomicU64,
-    /// The delay that the rate limit requires and that has not been slept yet.
-    pending_throttle_delay: Cell<Duration>,
+    meter: &'a ScrubMeter,
+    /// The bytes that have not been slept for yet, in millionths. Dividing by the limit gives microseconds.
+    throttle_debt: Cell<u64>,
     result: RefCell<Scrubbed>,
 }
 
 impl<P: Platform, A: AppendResponder> Scrub<'_, P, A> {
     async fn count_bytes_and_throttle(&self, bytes: u64) -> Result<(), IoError> {
         self.result.borrow_mut().bytes += bytes;
-        self.bytes_read.fetch_add(bytes, Ordering::Relaxed);
+        self.meter.bytes_read.fetch_add(bytes, Ordering::Relaxed);
         self.throttle(bytes).await
     }
 
     async fn throttle(&self, bytes: u64) -> Result<(), IoError> {
-        self.pending_throttle_delay.update(|pending_delay| {
-            pending_delay + Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second.max(1))
-        });
-        while self.pending_throttle_delay.get() >= THROTTLE_SLEEP_MIN
-            && self.inner.view.status.allows(Operation::LongRead)
-        {
-            let pause = self.pending_throttle_delay.get().min(THROTTLE_SLEEP_MAX);
-            self.inner.shared.platform().clock().sleep(pause).await;
-            self.pending_throttle_delay.update(|pending_delay| pending_delay - pause);
+        self.throttle_debt.update(|debt| debt.saturating_add(bytes * 1_000_000));
+        while self.inner.view.status.allows(Operation::LongRead) {
+            let limit = self.meter.bytes_per_second.load(Ordering::Relaxed).max(1);
+            let pause_us = (self.throttle_debt.get() / limit).min(THROTTLE_SLEEP_MAX_US);
+            if pause_us < THROTTLE_SLEEP_MIN_US {
+                break;
+            }
+            self.inner.shared.platform().clock().sleep(Duration::from_micros(pause_us)).await;
+            self.throttle_debt.update(|debt| debt - pause_us * limit);
         }
         self.inner.files.throttle_that_never_delays()(bytes).await
     }
