@@ -20,12 +20,13 @@ pub(crate) use files::{
 pub(crate) use reader::DirReader;
 pub(crate) use segment::CreateSegmentError;
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use corelog_format::names;
+use corelog_io::task::boxed;
 use corelog_io::{Disk, File, IoError, IoOp, Open, Platform, found};
 
 use crate::canary::{self, Canary};
@@ -39,6 +40,8 @@ const MARKER_TEMPORARY_SUFFIX: &str = names::MARKER_TEMPORARY_SUFFIX;
 pub(crate) struct PartitionDir<P: Platform> {
     pub(crate) shared: Shared<P>,
     pub(crate) location: Rc<Location>,
+    /// Whether a sync has succeeded. Until then, an earlier process's renames may still be pending.
+    has_synced: Cell<bool>,
     first_failure: OnceCell<Box<IoError>>,
     failure_callback: OnceCell<Box<dyn Fn(IoError)>>,
 }
@@ -48,6 +51,7 @@ impl<P: Platform> PartitionDir<P> {
         PartitionDir {
             shared,
             location,
+            has_synced: Cell::new(false),
             first_failure: OnceCell::new(),
             failure_callback: OnceCell::new(),
         }
@@ -86,7 +90,27 @@ impl<P: Platform> PartitionDir<P> {
 
     /// Syncs the directory, which makes all earlier creations, renames and removals durable.
     pub(crate) async fn sync(&self) -> Result<(), IoError> {
-        self.sync_folder(&self.location.dir).await
+        let synced = self.sync_folder(&self.location.dir).await;
+        match &synced {
+            Ok(()) => self.has_synced.set(true),
+            Err(error) if error.op == IoOp::SyncDir && !self.has_synced.get() => {
+                boxed(self.mark_offsets_file_for_replacement()).await
+            }
+            Err(_) => {}
+        }
+        synced
+    }
+
+    /// Makes the next store of the consumer offsets replace their file, because a failed sync may have
+    /// dropped the rename that gave the file its name.
+    async fn mark_offsets_file_for_replacement(&self) {
+        let how = Open { short: true, ..Open::default() };
+        match found(self.shared.open_file(&self.path(names::CONSUMER_OFFSETS_FILE), how).await) {
+            Ok(None) => return,
+            Ok(Some(file)) => _ = file.close().await,
+            Err(_) => {}
+        }
+        let _ = self.create_empty_file_if_absent(names::CONSUMER_OFFSETS_TEMPORARY_FILE).await;
     }
 
     async fn sync_folder(&self, folder: &Path) -> Result<(), IoError> {

@@ -219,3 +219,30 @@ fn the_offsets_file_is_replaced_after_a_failed_sync() {
         });
     }
 }
+
+/// The failed sync may drop the killed process's rename, and no later sync covers it.
+#[test]
+fn a_commit_survives_although_the_first_directory_sync_after_a_kill_has_failed() {
+    for is_sync_of_a_commit in [false, true] {
+        let sim = (0..100).find_map(|seed| kill_while_storing_offset(seed, true)).unwrap();
+        sim.run(async {
+            let log = open(sim.platform(), small_segment_config()).await;
+            let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir));
+            if is_sync_of_a_commit {
+                log.store_offset(consumer(1), UNSYNCED_OFFSET, Ack::Durable).await.unwrap_err();
+            }
+            // Otherwise it is the sync of a new segment.
+            for tag in 0..40 {
+                drop(append(&log, &batch(tag, &[60_000]), Ack::Durable));
+                sim.clock().sleep(Duration::from_millis(10)).await;
+            }
+            assert_eq!(sim.disk().hits(fault), 1);
+            let (log, _) = log.reopen().await.unwrap();
+            log.store_offset(consumer(1), UNSYNCED_OFFSET + 1, Ack::Durable).await.unwrap();
+        });
+        for cut_seed in 0..20 {
+            let (stored, _) = consumer_offset_after_power_cut(&sim, cut_seed);
+            assert_eq!(stored, Some(UNSYNCED_OFFSET + 1), "{is_sync_of_a_commit}, cut {cut_seed}");
+        }
+    }
+}
