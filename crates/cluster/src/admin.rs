@@ -11,6 +11,7 @@ use openraft::async_runtime::WatchReceiver;
 
 use crate::admin_action::{Action, AdminAttemptOutcome};
 use crate::entry::{ApplyOutcome, Command, FeatureLevel};
+use crate::net::peers::NodeReport;
 use crate::net::{Reply, Request, query_feature_levels, request};
 use crate::shared_state::{RunningNode, SharedNodeState};
 use crate::store::WAITING_FOR_PEER_MESSAGE;
@@ -319,9 +320,12 @@ async fn change_voters(
     // A reachable node is removed only once its replacement and a majority of the remaining voters
     // have all messages.
     let has_all_messages = |it: &&Member| {
-        it.missing_messages == 0
-            && it.lag <= Some(CAUGHT_UP_LAG_ENTRIES_MAX)
-            && !node.store.peers.is_disk_exhausted(it.id)
+        let is_complete = match it.id == status.id {
+            true => it.missing_messages == 0,
+            false => (node.store.peers.catch_up_progress(it.id))
+                .is_some_and(|(report, _)| report.missing_messages == 0 && !report.is_exhausted),
+        };
+        is_complete && it.lag <= Some(CAUGHT_UP_LAG_ENTRIES_MAX)
     };
     let has_copies = 2 * responsive().filter(has_all_messages).count() > voters.len();
     let lacking =
@@ -379,8 +383,8 @@ fn outcome_for_lagging_learner(
     &Member { id, is_silent, .. }: &Member,
 ) -> AdminAttemptOutcome {
     let peers = &node.store.peers;
-    match peers.catch_up_progress(id) {
-        _ if is_silent => AdminAttemptOutcome::Blocked(format!("node {id} does not answer")),
+    match peers.catch_up_progress(id).filter(|_| !is_silent) {
+        None => AdminAttemptOutcome::Blocked(format!("node {id} does not answer")),
         Some((progress, advanced))
             if peers.is_disk_nearly_full(id) || advanced.elapsed() > LEARNER_STALL_TIMEOUT =>
         {
@@ -389,7 +393,7 @@ fn outcome_for_lagging_learner(
                 "node {id} cannot catch up ({why}). Fix that and repeat the command, or run `remove {id}`"
             ))
         }
-        _ => AdminAttemptOutcome::Progress(format!("node {id} is catching up")),
+        Some(_) => AdminAttemptOutcome::Progress(format!("node {id} is catching up")),
     }
 }
 
@@ -397,11 +401,16 @@ fn has_caught_up(node: &RunningNode, learner: &Member) -> bool {
     let metrics = node.raft.metrics();
     let matched =
         metrics.borrow_watched().replication.as_ref().and_then(|it| *it.get(&learner.id)?);
-    let has_log = matched.is_some() && !node.store.peers.is_disk_exhausted(learner.id);
-    let keeps_up = learner.lag == Some(0)
-        || node.store.peers.recent_report(learner.id).is_none_or(|it| it.is_fit_to_lead);
-    has_log
-        && keeps_up
+    let report = node.store.peers.recent_report(learner.id);
+    matched.is_some()
+        && !node.store.peers.is_disk_exhausted(learner.id)
+        && keeps_up(learner, report)
+}
+
+/// A node without a recent report may have paused because its disk is full. As a voter, it could
+/// cost the cluster its majority.
+fn keeps_up(learner: &Member, recent_report: Option<NodeReport>) -> bool {
+    recent_report.is_some_and(|it| it.is_fit_to_lead || learner.lag == Some(0))
         && !learner.is_silent
         && learner.lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG_ENTRIES_MAX)
 }
@@ -413,5 +422,34 @@ async fn commit_membership(
     match node.raft.change_membership(change, false).await {
         Ok(_) => AdminAttemptOutcome::Blocked("the members are changing".to_owned()),
         Err(error) => AdminAttemptOutcome::Blocked(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_learner_is_promoted_only_on_the_evidence_of_its_own_report() {
+        for (lag, is_fit, expected) in [
+            (0, None, false),
+            (40, None, false),
+            (0, Some(false), true),
+            (40, Some(false), false),
+            (40, Some(true), true),
+            (CAUGHT_UP_LAG_ENTRIES_MAX + 1, Some(true), false),
+        ] {
+            let learner = Member {
+                id: 2,
+                addresses: Addresses { peer: String::new(), client: String::new() },
+                role: Role::Learner,
+                lag: Some(lag),
+                is_silent: false,
+                missing_messages: 0,
+            };
+            let report =
+                is_fit.map(|is_fit_to_lead| NodeReport { is_fit_to_lead, ..NodeReport::default() });
+            assert_eq!(keeps_up(&learner, report), expected, "{lag}, {is_fit:?}");
+        }
     }
 }
