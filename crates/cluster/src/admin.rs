@@ -403,7 +403,7 @@ fn has_caught_up(node: &RunningNode, learner: &Member) -> bool {
         metrics.borrow_watched().replication.as_ref().and_then(|it| *it.get(&learner.id)?);
     let report = node.store.peers.recent_report(learner.id);
     matched.is_some()
-        && !node.store.peers.is_disk_exhausted(learner.id)
+        && !node.store.peers.is_disk_nearly_full(learner.id)
         && keeps_up(learner, report)
 }
 

@@ -348,3 +348,20 @@ fn adding_a_node_whose_disk_is_too_small_fails_and_names_the_remedy() {
     nodes.kill(0);
     nodes.assert_serves(0..40);
 }
+
+/// As a voter, it would make the cluster refuse every send.
+#[test]
+fn a_node_with_a_nearly_full_disk_gets_no_vote_although_it_has_every_entry() {
+    let (((disk, _mounted), _dir), mut nodes) = (&mount_small_disk(), TestCluster::new());
+    symlink(disk, nodes.data_dir(1)).unwrap();
+    nodes.start_and_bootstrap(1);
+    nodes.start(1);
+    fill_disk_leaving_free(disk, 120);
+    nodes.await_unready(1, "nearly full");
+    let add = ["add", &nodes.peer_listen_address(1)];
+    let refusal = nodes.run_cluster_command(0, &add).unwrap_err();
+    assert!(refusal.contains("add space to 1"), "{refusal}");
+    nodes.create_test_topic(1, &[]);
+    nodes.send_messages(0..1, 100);
+    fs::remove_file(disk.join("taken")).unwrap();
+}
