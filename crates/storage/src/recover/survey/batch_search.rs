@@ -145,6 +145,8 @@ pub(super) struct BatchSearch<F: File> {
     /// Limits on the bytes spent on candidates that fail verification. Candidates with an
     /// implausible offset use the second budget, so that they cannot exhaust the first.
     plausible_and_implausible_candidate_budgets: [SearchBudget; 2],
+    /// The first candidate that could not be read to verify it, and so may be a valid batch.
+    first_unreadable_candidate: Option<u64>,
     result: BatchSearchResult,
 }
 
@@ -159,6 +161,7 @@ impl<F: File> BatchSearch<F> {
             end_position: end,
             last_trusted_batch_end: start,
             plausible_and_implausible_candidate_budgets: budgets,
+            first_unreadable_candidate: None,
             result,
         }
     }
@@ -190,6 +193,9 @@ impl<F: File> BatchSearch<F> {
                 }
             }
         }
+        // An error that the reads above have not met was transient, but it has still hidden a batch.
+        self.result.first_unreadable_position =
+            self.result.first_unreadable_position.or(self.first_unreadable_candidate);
         if self.result.first_unreadable_position.is_some()
             || self.plausible_and_implausible_candidate_budgets[0].is_used_up()
         {
@@ -247,6 +253,8 @@ impl<F: File> BatchSearch<F> {
         found.bytes_read += run.bytes_read;
         if run.end_bound.is_none() {
             budget.charge(run.bytes_read);
+            self.first_unreadable_candidate =
+                self.first_unreadable_candidate.or(run.first_unreadable_position);
         }
         found.has_implausible_offsets |=
             is_implausible && (run.end_bound.is_some() || budget.is_used_up());
@@ -288,7 +296,11 @@ impl<F: File> BatchSearch<F> {
                     (run.valid_batches_end, run.newer_format) = (at + len, Some(why));
                 }
                 Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error),
-                Ok(None) | Err(_) => break,
+                Err(ReadFault::Io(_)) => {
+                    run.first_unreadable_position = Some(walker.position());
+                    break;
+                }
+                Ok(None) | Err(ReadFault::Damage(_)) => break,
             }
         }
         Ok(BatchSearchResult { bytes_read: walker.bytes_read, ..run })

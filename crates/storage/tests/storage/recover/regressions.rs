@@ -143,3 +143,40 @@ fn a_segment_is_recreated_if_recovery_failed_to_sync_its_directory_entry() {
         }
     }
 }
+
+/// The search for batches after damage reads each one twice: to find its header, and to verify it.
+#[test]
+fn transient_read_errors_after_damage_do_not_make_recovery_reuse_offsets() {
+    let stored = Sim::new(1);
+    stored.run(async {
+        let log = open(stored.platform(), small_segment_config()).await;
+        append_and_flush(&log, &batch(0, &[30_000]), Ack::Durable).await;
+        log.close().await.unwrap();
+        let log = open(stored.platform(), small_segment_config()).await;
+        append_and_flush(&log, &batch(1, &[30_000]), Ack::Durable).await;
+        append_and_flush(&log, &batch(2, &[30_000]), Ack::Durable).await;
+    });
+    let image = stored.disk().image_of_power_cut(1);
+    let mut reused = Vec::new();
+    // The first batch is below the durable mark, and the second above it.
+    for damaged_byte in [20_000, 50_000] {
+        for (nth, times) in (1..25).flat_map(|nth| (1..4).map(move |times| (nth, times))) {
+            let sim = Sim::from_image(1, &image);
+            sim.disk().flip_bit(log_file(0), damaged_byte, 2).unwrap();
+            let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(".log");
+            sim.disk().inject(fault.from_nth(nth).times(times));
+            sim.run(async {
+                let first = try_open(sim.platform(), small_segment_config()).await;
+                sim.disk().lift_all();
+                let log = match first {
+                    Ok((log, _)) => log,
+                    Err(_) => open(sim.platform(), small_segment_config()).await,
+                };
+                if append_and_flush(&log, &batch(3, &[10]), Ack::Durable).await.base_offset < 3 {
+                    reused.push((damaged_byte, nth, times));
+                }
+            });
+        }
+    }
+    assert_eq!(reused, []);
+}
