@@ -98,7 +98,12 @@ impl Oracle {
                 sent.state = BatchState::Absent;
             }
         }
-        let removed = self.batches_by_base_offset.split_off(&end);
+        // After unreadable bytes the end is an estimate, which can fall within a batch that was never written.
+        let last = self.batches_by_base_offset.range(..end).next_back();
+        let unwritten = last
+            .filter(|(base, it)| it.end_offset > end && **base >= self.end_offset_surviving_kill);
+        let first_removed = unwritten.map_or(end, |(base, _)| *base);
+        let removed = self.batches_by_base_offset.split_off(&first_removed);
         for (base, entry) in &removed {
             self.sent[entry.batch_number].state = self.state_of_unrecovered_batch(Some(*base));
         }
