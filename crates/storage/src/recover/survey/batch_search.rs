@@ -245,7 +245,15 @@ impl<F: File> BatchSearch<F> {
         {
             return Ok(None);
         }
-        let run = self.verify_consecutive_batches(at).await?;
+        // One error is not enough, because it would turn a torn tail into lasting damage.
+        let mut attempts_left = 2;
+        let run = loop {
+            let run = self.verify_consecutive_batches(at).await?;
+            attempts_left -= 1;
+            if run.first_unreadable_position != Some(at) || attempts_left == 0 {
+                break run;
+            }
+        };
         let (found, budget) = (
             &mut self.result,
             &mut self.plausible_and_implausible_candidate_budgets[usize::from(is_implausible)],

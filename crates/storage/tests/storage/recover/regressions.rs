@@ -157,7 +157,7 @@ fn transient_read_errors_after_damage_do_not_make_recovery_reuse_offsets() {
         append_and_flush(&log, &batch(2, &[30_000]), Ack::Durable).await;
     });
     let image = stored.disk().image_of_power_cut(1);
-    let mut reused = Vec::new();
+    let mut wrong = Vec::new();
     // The first batch is below the durable mark, and the second above it.
     for damaged_byte in [20_000, 50_000] {
         for (nth, times) in (1..25).flat_map(|nth| (1..4).map(move |times| (nth, times))) {
@@ -172,11 +172,13 @@ fn transient_read_errors_after_damage_do_not_make_recovery_reuse_offsets() {
                     Ok((log, _)) => log,
                     Err(_) => open(sim.platform(), small_segment_config()).await,
                 };
-                if append_and_flush(&log, &batch(3, &[10]), Ack::Durable).await.base_offset < 3 {
-                    reused.push((damaged_byte, nth, times));
+                let next = append_and_flush(&log, &batch(3, &[10]), Ack::Durable).await.base_offset;
+                // After a single error, a second read decides, so no offsets are skipped either.
+                if next < 3 || (next > 3 && times == 1) {
+                    wrong.push((damaged_byte, nth, times, next));
                 }
             });
         }
     }
-    assert_eq!(reused, []);
+    assert_eq!(wrong, []);
 }
