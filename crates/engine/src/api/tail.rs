@@ -231,7 +231,10 @@ impl Tail {
     }
 
     pub(crate) fn set_at_log_end(&mut self, action: AtLogEnd) {
-        if mem::replace(&mut self.at_log_end, action) != action {
+        // A poll in a turn does not use the timeout. If each change cancelled it, it might never finish.
+        let keeps_poll = self.fetches_left_in_turn.is_some()
+            && matches!((self.at_log_end, action), (AtLogEnd::WaitFor(_), AtLogEnd::WaitFor(new)) if !new.is_zero());
+        if mem::replace(&mut self.at_log_end, action) != action && !keeps_poll {
             self.cancel_poll();
         }
     }
