@@ -237,16 +237,20 @@ impl DirSurvey {
             return Ok(segment);
         }
         // `segment` begins below `start`. Either it contains `start`, or it is a leftover of a trim
-        // and the first retained segment is lost. Read its batches to find out which.
+        // and the first retained segment is lost. A leftover is deleted, so it must be proven to be
+        // one: bytes after its last valid batch may hold retained messages.
         let file = dir.open(&self.file_name(segment)).await?;
         let extent = SegmentExtent { offsets: segment..u64::MAX, bytes: file.len().await? };
         let audit =
             SegmentAudit::of_file(&file, dir.location.partition_id, extent, Vec::new(), &|_| {
                 boxed(async { Ok(()) })
             });
-        let is_retained = boxed(audit).await?.runs.iter().any(|run| run.offsets.end > start);
+        let SegmentAudit { runs, segment_len, .. } = boxed(audit).await?;
         file.close().await?;
-        Ok(if is_retained { segment } else { start })
+        let is_leftover = runs.last().map_or(segment_len == 0, |run| {
+            run.positions.end == segment_len && run.offsets.end <= start
+        });
+        Ok(if is_leftover { start } else { segment })
     }
 
     /// Removes the files below `first` from the segment list. Files below `start` were trimmed. The

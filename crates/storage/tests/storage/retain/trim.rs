@@ -522,3 +522,25 @@ fn a_pending_index_is_not_written_after_its_segment_is_trimmed() {
         });
     }
 }
+
+/// A replica's start can be inside a segment, because other nodes have other boundaries.
+#[test]
+fn recovery_keeps_the_segment_of_the_start_although_its_retained_batches_are_unreadable() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let log = open(sim.platform(), small_segment_config()).await;
+        append_batches(&log, &mut LogModel::default(), 40).await;
+        let [trimmed, retained] = [0, 18].map(|it| sim.disk().contents(log_file(it)).unwrap());
+        log.trim(18).await.unwrap();
+        log.close().await.unwrap();
+        sim.disk().put(log_file(0), &[&trimmed[..], &retained].concat()).unwrap();
+        sim.disk().delete(log_file(18)).unwrap();
+
+        let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(&file_name(&log_file(0)));
+        sim.disk().inject(fault.over(trimmed.len() as u64..u64::MAX).for_ever());
+        open(sim.platform(), small_segment_config()).await.close().await.unwrap();
+        sim.disk().lift_all();
+        assert_eq!(segment_offsets(&sim), [0, 36]);
+        assert_visible_offsets(&open(sim.platform(), small_segment_config()).await, 18..40).await;
+    });
+}
