@@ -45,6 +45,11 @@ impl KnownDamage {
         !self.damaged_bytes_by_segment.is_empty() || !self.offsets_lost_from_journal.is_empty()
     }
 
+    /// Whether a read error has hidden the rest of a segment from a recovery.
+    pub(super) fn has_unreadable_tail(&self) -> bool {
+        self.damaged_bytes_by_segment.iter().any(|(_, bytes)| bytes.end == u64::MAX)
+    }
+
     /// Lowers `guaranteed_end` to the first offset at which damage allows the log to end.
     pub(super) fn required_end_offset(&self, guaranteed_end: u64) -> u64 {
         let loss = self.journal_loss_start_offset.filter(|_| self.log_may_end_at_journal_loss);

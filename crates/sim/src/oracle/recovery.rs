@@ -99,7 +99,11 @@ impl Oracle {
             }
         }
         // After unreadable bytes the end is an estimate, which can fall within a batch that was never written.
-        let last = self.batches_by_base_offset.range(..end).next_back();
+        let last = self
+            .batches_by_base_offset
+            .range(..end)
+            .next_back()
+            .filter(|_| self.damage.has_unreadable_tail());
         let unwritten = last
             .filter(|(base, it)| it.end_offset > end && **base >= self.end_offset_surviving_kill);
         let first_removed = unwritten.map_or(end, |(base, _)| *base);
