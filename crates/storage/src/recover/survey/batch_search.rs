@@ -145,8 +145,8 @@ pub(super) struct BatchSearch<F: File> {
     /// Limits on the bytes spent on candidates that fail verification. Candidates with an
     /// implausible offset use the second budget, so that they cannot exhaust the first.
     plausible_and_implausible_candidate_budgets: [SearchBudget; 2],
-    /// The first candidate that could not be read to verify it, and so may be a valid batch.
-    first_unreadable_candidate: Option<u64>,
+    /// The position of the first batch that could not be read to verify it, and so may be valid.
+    first_unreadable_batch: Option<u64>,
     result: BatchSearchResult,
 }
 
@@ -161,7 +161,7 @@ impl<F: File> BatchSearch<F> {
             end_position: end,
             last_trusted_batch_end: start,
             plausible_and_implausible_candidate_budgets: budgets,
-            first_unreadable_candidate: None,
+            first_unreadable_batch: None,
             result,
         }
     }
@@ -195,7 +195,7 @@ impl<F: File> BatchSearch<F> {
         }
         // An error that the reads above have not met was transient, but it has still hidden a batch.
         self.result.first_unreadable_position =
-            self.result.first_unreadable_position.or(self.first_unreadable_candidate);
+            self.result.first_unreadable_position.or(self.first_unreadable_batch);
         if self.result.first_unreadable_position.is_some()
             || self.plausible_and_implausible_candidate_budgets[0].is_used_up()
         {
@@ -245,15 +245,8 @@ impl<F: File> BatchSearch<F> {
         {
             return Ok(None);
         }
-        // One error is not enough, because it would turn a torn tail into lasting damage.
-        let mut attempts_left = 2;
-        let run = loop {
-            let run = self.verify_consecutive_batches(at).await?;
-            attempts_left -= 1;
-            if run.first_unreadable_position != Some(at) || attempts_left == 0 {
-                break run;
-            }
-        };
+        let run = self.verify_consecutive_batches(at).await?;
+        self.first_unreadable_batch = self.first_unreadable_batch.or(run.first_unreadable_position);
         let (found, budget) = (
             &mut self.result,
             &mut self.plausible_and_implausible_candidate_budgets[usize::from(is_implausible)],
@@ -261,8 +254,6 @@ impl<F: File> BatchSearch<F> {
         found.bytes_read += run.bytes_read;
         if run.end_bound.is_none() {
             budget.charge(run.bytes_read);
-            self.first_unreadable_candidate =
-                self.first_unreadable_candidate.or(run.first_unreadable_position);
         }
         found.has_implausible_offsets |=
             is_implausible && (run.end_bound.is_some() || budget.is_used_up());
@@ -287,6 +278,7 @@ impl<F: File> BatchSearch<F> {
         let mut walker =
             BatchWalker::new(Rc::clone(&self.file), from, self.end_position, 0, expect, BLOCK);
         let mut run = BatchSearchResult::default();
+        let mut retried_position = None;
         while run.newer_format.is_none() {
             match walker.next().await {
                 Ok(Some(found)) => {
@@ -304,6 +296,10 @@ impl<F: File> BatchSearch<F> {
                     (run.valid_batches_end, run.newer_format) = (at + len, Some(why));
                 }
                 Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error),
+                // One error is not enough, because it would turn a torn tail into lasting damage.
+                Err(ReadFault::Io(_)) if retried_position != Some(walker.position()) => {
+                    retried_position = Some(walker.position());
+                }
                 Err(ReadFault::Io(_)) => {
                     run.first_unreadable_position = Some(walker.position());
                     break;

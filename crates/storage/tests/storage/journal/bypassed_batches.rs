@@ -1,6 +1,7 @@
 //! Damage above the durable mark, in a log whose large batches bypassed the journal.
 
 use corelog_format::JOURNAL_RING_AT;
+use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Sim, errno};
 
 use super::damage::assert_one_batch_lost;
@@ -61,6 +62,26 @@ fn damage_in_a_large_batch_loses_only_that_batch() {
         assert_one_batch_lost(&sim, &shard, 0, lost);
         shard.append_rounds(1, 0..1, SMALL_PAYLOAD_BYTES);
         assert_one_batch_lost(&sim, &shard.restart_after_power_cut(), 0, lost);
+    }
+}
+
+#[test]
+fn a_read_error_does_not_make_recovery_truncate_the_large_batch_after_a_damaged_one() {
+    for nth in 1.. {
+        let sim = Sim::new(1);
+        let mut sizes = [LARGE_PAYLOAD_BYTES; 5];
+        sizes[2] = SMALL_PAYLOAD_BYTES;
+        sizes[4] = SMALL_PAYLOAD_BYTES;
+        let models = append_kill_and_corrupt(&sim, &sizes, &[0]);
+        let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(".log");
+        let fault = sim.disk().inject(fault.from_nth(nth));
+        let opened = TestShard::try_open(&sim, ShardSetup::new(1), models);
+        if sim.disk().hits(fault) == 0 {
+            return assert!(nth > 5);
+        }
+        if let Ok(shard) = opened {
+            assert_eq!(shard.open_reports[0].cut_bytes, 0, "read {nth}");
+        }
     }
 }
 
