@@ -61,6 +61,11 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
             part.oracle.borrow_mut().set_retention_rule(rule);
         }
     }
+    let newest_segment = || {
+        let segments = file_damage::segment_offsets_and_lengths(world, partition);
+        segments.into_iter().map(|(first, _)| first).max()
+    };
+    let newest_before = newest_segment();
     let mut passes = 0;
     while let Some(result) = handle.apply_retention(rule).await
         && result.is_ok_and(|trimmed| trimmed.segments > 0)
@@ -74,7 +79,10 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
     let mut violation = find_retention_violation(world, partition, &handle, known, due_us).await;
     // Age makes work for an idle log. The pass that has just sealed a segment because of its age, or
     // has just moved the start past one, may not have removed the file yet.
-    if violation.is_some() && part.oracle.borrow().has_batch_expired_in(pass_began_us..=now_us) {
+    let has_sealed = newest_segment() > newest_before;
+    if violation.is_some()
+        && (has_sealed || part.oracle.borrow().has_batch_expired_in(pass_began_us..=now_us))
+    {
         world.sleep_us(RETENTION_PASS_MAX_US).await;
         violation = find_retention_violation(world, partition, &handle, known, due_us).await;
     }
