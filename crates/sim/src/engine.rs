@@ -381,10 +381,9 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
     let expects_damage = oracle.borrow().expects_damage();
     if report.damage.first() == Some(&OpenDamage::Manifest)
         && world.injected_faults.borrow().has_errors_for_op(IoOp::Remove)
-        && let Some((first, _)) =
-            crate::file_damage::segment_offsets_and_lengths(world, partition).into_iter().min()
     {
-        oracle.borrow_mut().lower_start_offset_to(first);
+        let files = file_damage::segment_offsets_and_lengths(world, partition);
+        oracle.borrow_mut().record_return_of_trimmed_files(&files);
     }
     for damage in &report.damage {
         match damage {

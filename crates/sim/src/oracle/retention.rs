@@ -115,9 +115,21 @@ impl Oracle {
         }
     }
 
-    /// Allows the start to move back to `first`, where the oldest file begins. That file's removal
-    /// may have failed, and only the lost manifest recorded that it was trimmed.
-    pub(crate) fn lower_start_offset_to(&mut self, first: u64) {
+    /// Allows the start to move back to the oldest of `files`, given as first offset and length. Its
+    /// removal may have failed, and only the lost manifest recorded that it was trimmed. The trimmed
+    /// batches whose files were removed are then a hole.
+    pub(crate) fn record_return_of_trimmed_files(&mut self, files: &[(u64, u64)]) {
+        let start = self.retention.segment_start_offset;
+        for &(segment, len) in files {
+            let is_trimmed = files.iter().any(|(next, _)| (segment + 1..=start).contains(next));
+            if is_trimmed && self.batch_at(segment, len).is_some() {
+                self.record_damage(segment, len..u64::MAX);
+            }
+        }
+        files.iter().for_each(|(first, _)| self.lower_start_offset_to(*first));
+    }
+
+    fn lower_start_offset_to(&mut self, first: u64) {
         self.retention.start_offset = self.retention.start_offset.min(first);
         self.retention.segment_start_offset = self.retention.segment_start_offset.min(first);
     }
