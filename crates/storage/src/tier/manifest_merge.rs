@@ -84,6 +84,8 @@ pub(crate) fn merge_manifests_with_local_log(
     if in_bucket.is_ended || in_bucket.start > first {
         return Err(first);
     }
+    // A trim may have moved the start since `local` was described.
+    let first = first.max(local_copy.start);
     let mut merged = union_of_manifests(in_bucket, local_copy);
     let is_known = |segment: &RemoteSegment| local_copy.holding(segment.base) == Some(segment);
     // Logs that agree on a batch agree on all earlier ones.
@@ -205,5 +207,15 @@ mod tests {
         let grown = LocalSegment { end_offset: 25, bytes: Some(150), ..local_segment(10) };
         assert_eq!(merged_bases(&[0, 10], &[0, 10], &[grown]), Ok(vec![0]));
         assert_eq!(merged_bases(&[0, 10], &[0, 10], &[local_segment(0)]), Ok(vec![0]));
+    }
+
+    #[test]
+    fn a_trim_after_the_local_log_was_described_is_no_divergence() {
+        let sealed = Vec::from([0, 10, 20].map(local_segment));
+        let local = LocalLog { sealed, active_base: 30, forks: Vec::new() };
+        let trimmed = RemoteManifest { start: 20, ..RemoteManifest::default() };
+        let merged =
+            merge_manifests_with_local_log(&manifest_with_segments(&[0]), &trimmed, &local);
+        assert_eq!(merged, Ok(Vec::new()));
     }
 }
