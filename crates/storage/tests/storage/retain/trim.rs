@@ -536,7 +536,7 @@ fn recovery_keeps_the_segment_of_the_start_although_its_retained_batches_are_unr
         sim.disk().put(log_file(0), &[&trimmed[..], &retained].concat()).unwrap();
         sim.disk().delete(log_file(18)).unwrap();
 
-        let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(&file_name(&log_file(0)));
+        let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(0)));
         sim.disk().inject(fault.over(trimmed.len() as u64..u64::MAX).for_ever());
         open(sim.platform(), small_segment_config()).await.close().await.unwrap();
         sim.disk().lift_all();
