@@ -121,7 +121,8 @@ impl AppendLoad<'_> {
         trace: bool,
     ) -> Result<(u64, u64), Failed> {
         let AppendScenario { runs_on_shard: on_shard, ack, topic_id: topic, .. } = self.scenario;
-        let (to, batch) = (partition(topic, 0), self.batch.clone());
+        let to = partition(topic, 0);
+        let batch = self.batch.clone();
         if on_shard {
             let allocations = self.engine.on_shard(move |shard| async move {
                 traced(trace);

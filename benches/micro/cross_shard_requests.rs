@@ -99,11 +99,14 @@ fn measure_scenario(run: &Run<'_>, scenario: Scenario) -> Result<RoundTripStats,
     let config =
         TopicConfig { partitions: 2 * PRODUCERS_PER_SHARD as u32, ..TopicConfig::default() };
     catalog.create_topic(0, "busy", config).wait()?;
-    let (stop, appends) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let appends = Arc::new(AtomicU64::new(0));
     if let Some(ack) = scenario.background_append_ack {
         let batch = micro::batches(1, 1000)?.remove(0);
         for shard in 0..2 {
-            let (stop, appends, batch) = (Arc::clone(&stop), Arc::clone(&appends), batch.clone());
+            let stop = Arc::clone(&stop);
+            let appends = Arc::clone(&appends);
+            let batch = batch.clone();
             let begun = engine.run_on_shard(shard, move |shard| async move {
                 start_producers(&shard, ack, &batch, &stop, &appends);
             });
@@ -142,8 +145,10 @@ fn start_producers(
     appends: &Arc<AtomicU64>,
 ) {
     for to in owned_or_unowned_partitions(shard, true) {
-        let (producer, batch) = (shard.clone(), batch.clone());
-        let (stop, appends) = (Arc::clone(stop), Arc::clone(appends));
+        let producer = shard.clone();
+        let batch = batch.clone();
+        let stop = Arc::clone(stop);
+        let appends = Arc::clone(appends);
         shard.spawn(async move {
             while !stop.load(Ordering::Relaxed) {
                 if producer.append(to, batch.clone(), ack).await.is_err() {

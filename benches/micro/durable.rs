@@ -141,7 +141,8 @@ impl DurableBench<'_> {
             cpu: Some(concurrent.cpu),
         });
         let many = |layout| {
-            let (method, depth) = (self.run.raw_io.sync_methods()[0], PRODUCERS as usize);
+            let method = self.run.raw_io.sync_methods()[0];
+            let depth = PRODUCERS as usize;
             let many = Many { layout, method, block: 4096, depth };
             Ok::<_, RawIoError>(self.run.raw_io.synced_many(many, self.phase_time)?.per_s)
         };

@@ -251,7 +251,8 @@ impl JournalBench<'_> {
         let batch = micro::batches(1, 100)?.remove(0);
         let slice = Duration::from_millis(self.run.pick(100, 10));
         let load = || -> Result<u64, Failed> {
-            let (batch, end) = (batch.clone(), Instant::now() + slice);
+            let batch = batch.clone();
+            let end = Instant::now() + slice;
             let counts = engine.on_shard_each(producers, move |shard, producer| {
                 let batch = batch.clone();
                 async move {
@@ -293,7 +294,8 @@ impl JournalBench<'_> {
     /// Measures 1 KB batches that go round-robin to many partitions. The measurement and its
     /// baseline share one directory, which is reopened with and without the journal.
     fn measure_round_robin_appends(&mut self) -> Result<(), Failed> {
-        let (dir, partitions) = (self.run.fresh_dir(0)?, self.args.partitions);
+        let dir = self.run.fresh_dir(0)?;
+        let partitions = self.args.partitions;
         let batch = micro::batches(1, 1000)?.remove(0);
         let side = |has_journal, until| -> Result<LoadResult, Failed> {
             let is_new = !dir.exists();
@@ -327,7 +329,8 @@ impl JournalBench<'_> {
     }
 
     fn measure_restart(&mut self) -> Result<(), Failed> {
-        let (dir, partitions) = (self.run.fresh_dir(0)?, self.args.partitions);
+        let dir = self.run.fresh_dir(0)?;
+        let partitions = self.args.partitions;
         let observe = |step, batches| self.run_child(&dir, step, partitions, batches);
         observe(ChildProcessStep::Prepare, BATCHES_PER_PARTITION)?;
         let clean = || {
@@ -355,10 +358,8 @@ impl JournalBench<'_> {
             let label = format!("{partitions} partitions after SIGKILL: {label}");
             self.add_sample(&label, new, value_reported_by_child(&recovered, name)?, clean);
         }
-        let (fill, backlog) = (
-            value_reported_by_child(&killed, "fill")? * 100.0,
-            value_reported_by_child(&killed, "backlog")?,
-        );
+        let fill = value_reported_by_child(&killed, "fill")? * 100.0;
+        let backlog = value_reported_by_child(&killed, "backlog")?;
         self.table.note(format!(
             "round {}, at SIGKILL: journals {fill:.0} % full, {backlog:.0} MiB not yet drained",
             self.round + 1
@@ -455,7 +456,8 @@ impl JournalBench<'_> {
         let laps = matches!(until, StopAfter::JournalWraparounds)
             .then(|| JournalUsageMeter::start(client))
             .transpose()?;
-        let (start, mut batches) = (Instant::now(), 0);
+        let start = Instant::now();
+        let mut batches = 0;
         loop {
             self.run.interrupt.check()?;
             batches += load()?;
@@ -588,7 +590,8 @@ fn journal_stats(client: &Client) -> Result<Vec<JournalStats>, Failed> {
 
 /// The entry point of the measured child process.
 fn child_main(args: &Args, dir: &Path) -> Result<(), Failed> {
-    let (step, partitions) = (args.step, args.partitions);
+    let step = args.step;
+    let partitions = args.partitions;
     process::limit_descriptors(OPEN_FILES_MAX)?;
     let batch = micro::batches(1, 1000)?.remove(0);
     let builder = args
@@ -612,7 +615,8 @@ fn child_main(args: &Args, dir: &Path) -> Result<(), Failed> {
         ChildProcessStep::Kill => return fill_journals(many, &batch),
         ChildProcessStep::Clean | ChildProcessStep::Recover | ChildProcessStep::Reopen => {}
     }
-    let (last, offset) = (partition(0, partitions - 1), u64::from(args.batches) - 1);
+    let last = partition(0, partitions - 1);
+    let offset = u64::from(args.batches) - 1;
     let records = many.client.poll(last, Poll::offset(offset).max_bytes(batch.len())).wait()?;
     child::say("served", ms(start.elapsed()));
     if records.next_offset() <= offset {
@@ -638,7 +642,8 @@ fn child_main(args: &Args, dir: &Path) -> Result<(), Failed> {
 
 /// Appends to the partitions in turn until the journals are nearly full, and waits to be killed.
 fn fill_journals(many: Many<'_>, batch: &Bytes) -> Result<(), Failed> {
-    let (laps, mut turns) = (JournalUsageMeter::start(many.client)?, 0);
+    let laps = JournalUsageMeter::start(many.client)?;
+    let mut turns = 0;
     loop {
         many.send(0..many.partitions, 1, batch, Ack::Written)?;
         turns += 1;

@@ -100,7 +100,8 @@ fn measure_wakeup_elapsed_ms_and_cpu_us(
     calls: WaitingPolls,
     batch: &Bytes,
 ) -> Result<(f64, f64), Failed> {
-    let (start, cpu) = (Instant::now(), process::cpu_time());
+    let start = Instant::now();
+    let cpu = process::cpu_time();
     let append = |number| client.append(partition(topic, number), batch.clone(), Ack::Appended);
     let appends: Vec<_> = (0..partitions).map(append).collect();
     for call in calls {
@@ -109,7 +110,8 @@ fn measure_wakeup_elapsed_ms_and_cpu_us(
             return Err(format!("{} messages instead of one", records.messages()).into());
         }
     }
-    let (took, cpu) = (start.elapsed(), process::cpu_time() - cpu);
+    let took = start.elapsed();
+    let cpu = process::cpu_time() - cpu;
     for append in appends {
         append.wait()?;
     }

@@ -177,7 +177,8 @@ const RESULT_ROW_SPECS: [(&str, Unit, &str, &str); 18] = [
 
 /// The entry point of the measured child process.
 fn child_main(args: &Args) -> Result<(), Failed> {
-    let (step, partitions) = (args.step, args.partitions);
+    let step = args.step;
+    let partitions = args.partitions;
     let dir = args.open.as_deref().ok_or("no directory was given")?;
     process::limit_descriptors(OPEN_FILES_MAX)?;
     let start = Instant::now();
@@ -189,7 +190,8 @@ fn child_main(args: &Args) -> Result<(), Failed> {
             measure_idle_cpu_fraction()?;
             child::say("empty", mib(process::resident_bytes()?));
             create_topics(&engine.client(), partitions)?;
-            let (client, count) = (engine.client(), partitions * BATCHES_PER_PARTITION);
+            let client = engine.client();
+            let count = partitions * BATCHES_PER_PARTITION;
             measure_append_rate(&client, SMALL_TOPIC_PARTITIONS, 0..count, 1, &batch)?;
             child::say(
                 "first",

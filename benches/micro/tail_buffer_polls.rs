@@ -52,7 +52,8 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
         let many = measure_poll_rate_from_this_thread(run, &engine, time, POLLS_IN_FLIGHT)?;
         add("from another thread, 32 outstanding", "", many);
     }
-    let (read, copied) = (engine.stats(partition(0, 0))?.disk_read_bytes, engine.copied()?);
+    let read = engine.stats(partition(0, 0))?.disk_read_bytes;
+    let copied = engine.copied()?;
     if read > 0 || copied > 0 {
         return Err(
             format!("{read} bytes from the disk, {copied} copies for lack of leases").into()
@@ -103,7 +104,9 @@ fn measure_poll_rate_from_this_thread(
 ) -> Result<(f64, Cpu), Failed> {
     engine.metered(|| {
         let mut calls = Outstanding::on_this_thread();
-        let (start, mut begun, mut polls) = (Instant::now(), 0, 0);
+        let start = Instant::now();
+        let mut begun = 0;
+        let mut polls = 0;
         while start.elapsed() < time {
             while calls.in_flight() < outstanding {
                 let call = engine.client().poll(partition(0, 0), nth_poll_request(begun));

@@ -270,7 +270,8 @@ impl<'a> PartitionChecker<'a> {
             return Ok(());
         }
         let appended = (0..).zip(appended).map(|(producer, batches)| {
-            let (round, partition) = (self.benchmark_round, self.partition);
+            let round = self.benchmark_round;
+            let partition = self.partition;
             let first = BatchId { round, producer, partition, sequence: 0 };
             self.expected_content.messages_of(first, *batches)
         });
@@ -352,7 +353,8 @@ impl<'a> PartitionChecker<'a> {
             return Err(unknown_batch());
         }
         if let Some(expected) = sequence.filter(|sequence| *sequence != batch.sequence) {
-            let (producer, found) = (batch.producer, batch.sequence);
+            let producer = batch.producer;
+            let found = batch.sequence;
             return Err(self.mismatch_at_next_offset(MismatchKind::OutOfOrder {
                 producer,
                 expected_sequence: expected,

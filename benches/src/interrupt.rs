@@ -45,7 +45,8 @@ impl Interrupt {
         notify: impl FnOnce() + Send + 'static,
     ) -> ShutdownWatchdogGuard {
         let cancelled = Arc::new(AtomicBool::new(false));
-        let (raised, is_cancelled) = (self.clone(), Arc::clone(&cancelled));
+        let raised = self.clone();
+        let is_cancelled = Arc::clone(&cancelled);
         thread::spawn(move || {
             let mut since = None;
             while !is_cancelled.load(Ordering::Relaxed) {

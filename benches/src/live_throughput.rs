@@ -61,10 +61,11 @@ impl RecentThroughput {
     /// Returns bytes and messages per second, or `None` if no bytes were transferred or there are
     /// fewer than two samples.
     fn bytes_and_messages_per_s(&self) -> Option<(f64, f64)> {
-        let (first, last) =
-            (self.byte_and_message_samples.front()?, self.byte_and_message_samples.back()?);
+        let first = self.byte_and_message_samples.front()?;
+        let last = self.byte_and_message_samples.back()?;
         let seconds = last.0.duration_since(first.0).as_secs_f64();
-        let (bytes, messages) = (last.1 - first.1, last.2 - first.2);
+        let bytes = last.1 - first.1;
+        let messages = last.2 - first.2;
         let moved = seconds > 0.0 && bytes > 0;
         moved.then(|| (bytes as f64 / seconds, messages as f64 / seconds))
     }

@@ -53,7 +53,8 @@ pub(crate) fn check_output_paths(
     }
     let working_dir = working_dir.map(resolve_symlinks);
     for (number, output) in outputs.iter().enumerate() {
-        let (name, identity) = (output.display(), FileIdentity::of(output));
+        let name = output.display();
+        let identity = FileIdentity::of(output);
         let is_same = |other: &&&Path| FileIdentity::of(other) == identity;
         let is_stream = matches!(identity, FileIdentity::NonRegular(_));
         if let Some(input) = inputs.iter().find(is_same).filter(|_| !is_stream) {

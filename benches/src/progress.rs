@@ -55,14 +55,16 @@ impl Progress {
 
     /// Shows that item `number` has begun. Items are numbered from 0.
     pub(crate) fn begin_item(&self, number: u32) {
-        let (item_name, count) = (self.item_name, self.item_count);
+        let item_name = self.item_name;
+        let count = self.item_count;
         self.update(number, 0, format!("{item_name} {} of {count}", u64::from(number) + 1));
     }
 
     /// Shows that a step of a round has begun.
     pub(crate) fn begin_step(&self, start: StepStart<'_>) {
         let StepStart { round, expected_rounds, step, name } = start;
-        let (item_name, number) = (self.item_name, u64::from(round) + 1);
+        let item_name = self.item_name;
+        let number = u64::from(round) + 1;
         self.bar.set_length(u64::from(expected_rounds) * self.steps_per_item);
         self.update(round, step, format!("{item_name} {number} of {expected_rounds}: {name}"));
     }

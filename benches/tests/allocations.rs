@@ -97,7 +97,8 @@ fn append(
     count: u32,
     trace: bool,
 ) -> Result<(), Failed> {
-    let (to, ack) = (partition(topic, 0), case.ack);
+    let to = partition(topic, 0);
+    let ack = case.ack;
     let batch = micro::batches(case.messages_per_batch, 100)?.remove(0);
     if case.appends_on_shard_thread {
         return engine.on_shard(move |shard| async move {

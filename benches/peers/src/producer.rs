@@ -28,7 +28,8 @@ pub(crate) async fn run_timed_appends(
     append: impl AsyncFn(u32, u64, &[&[u8]]) -> Result<(), BoxError>,
 ) -> Result<Timings, BoxError> {
     let mut bytes = vec![0; workload.record_bytes * workload.records_per_batch as usize];
-    let (mut latency_nanos, mut begun) = (histogram(), Instant::now());
+    let mut latency_nanos = histogram();
+    let mut begun = Instant::now();
     for batch in 0..workload.batches_per_producer {
         let (sequence_id, first) = workload.sequence_and_first_record_of_batch(producer, batch);
         for (number, record) in (first..).zip(bytes.chunks_mut(workload.record_bytes)) {

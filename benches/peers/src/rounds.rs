@@ -82,7 +82,8 @@ fn run_child(
     log: LogKind,
     append_only: bool,
 ) -> Result<Value, BoxError> {
-    let (dir, program) = (args.dir.join("log"), std::env::current_exe()?);
+    let dir = args.dir.join("log");
+    let program = std::env::current_exe()?;
     let mut command = Command::new(program);
     command.args(child_arguments(args, class, log, &dir, append_only));
     let printed = run_and_clean_up(&mut command, &dir, log)?;
@@ -133,7 +134,8 @@ fn syscalls_per_batch(
     log: LogKind,
 ) -> Result<Option<f64>, BoxError> {
     let least = RunArgs { size: WorkloadSize { scale: 1, ..args.size }, ..args.clone() };
-    let (all, minimal) = (count_syscalls(args, class, log)?, count_syscalls(&least, class, log)?);
+    let all = count_syscalls(args, class, log)?;
+    let minimal = count_syscalls(&least, class, log)?;
     Ok(all.zip(minimal).and_then(|((calls, batches), (startup_calls, fewest))| {
         let more = batches - fewest;
         (more > 0.0).then(|| (calls - startup_calls).max(0.0) / more)
@@ -146,7 +148,8 @@ fn count_syscalls(
     class: WorkloadClass,
     log: LogKind,
 ) -> Result<Option<(f64, f64)>, BoxError> {
-    let (dir, perf_output) = (args.dir.join("log"), args.dir.join("perf"));
+    let dir = args.dir.join("log");
+    let perf_output = args.dir.join("perf");
     let mut command = Command::new("perf");
     let event = ["stat", "-x,", "-e", "raw_syscalls:sys_enter", "-o"];
     command.args(event).arg(&perf_output).arg("--").arg(std::env::current_exe()?);

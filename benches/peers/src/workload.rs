@@ -167,7 +167,8 @@ impl Workload {
         batches_per_producer: u64,
         records_per_batch: u64,
     ) -> Workload {
-        let (record_bytes, record_sequence_count) = (RECORD_BYTES, producers);
+        let record_bytes = RECORD_BYTES;
+        let record_sequence_count = producers;
         Workload {
             producers,
             batches_per_producer,
@@ -198,8 +199,8 @@ impl Workload {
 
     /// Returns the number of records that the workload appends to this record sequence.
     fn records_in_sequence(self, sequence_id: u32) -> u64 {
-        let (producer, turn) =
-            (sequence_id % self.producers, u64::from(sequence_id / self.producers));
+        let producer = sequence_id % self.producers;
+        let turn = u64::from(sequence_id / self.producers);
         self.batches_per_producer
             .saturating_sub(turn)
             .div_ceil(self.sequence_count_of_producer(producer))

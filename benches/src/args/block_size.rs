@@ -25,7 +25,8 @@ impl FromStr for BlockSize {
                 (1..=1 << 30).contains(&bytes) && bytes.is_multiple_of(BLOCK_BYTES as u64);
             is_valid.then_some(bytes)
         };
-        let (decimal, binary) = (valid(text.parse()?), Size::parse_like_fio(text).and_then(valid));
+        let decimal = valid(text.parse()?);
+        let binary = Size::parse_like_fio(text).and_then(valid);
         let bytes = decimal.or(binary).ok_or_else(|| {
             format!(
                 "the block size must be a multiple of {BLOCK_BYTES} (O_DIRECT) and at most 1GiB; \

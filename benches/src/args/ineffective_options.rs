@@ -178,7 +178,8 @@ impl ExplicitOptions<'_> {
 }
 
 fn acknowledgement_rules(settings: &Settings) -> [Rule<'static>; 2] {
-    let (ack, enforce_fsync) = (settings.ack, settings.log.enforce_fsync);
+    let ack = settings.ack;
+    let enforce_fsync = settings.log.enforce_fsync;
     [
         (
             "ack",

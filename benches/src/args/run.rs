@@ -341,7 +341,8 @@ pub(super) fn sizes_within_batch_limit(
         return Err("--batch-messages must be at least 1".to_owned());
     }
     let limit = corelog_format::BATCH_BYTES_MAX;
-    let (count, bytes) = (messages.end - 1, payload.end - 1);
+    let count = messages.end - 1;
+    let bytes = payload.end - 1;
     let of_headers = u64::from(headers) * USER_HEADER_BYTES;
     let frame = bytes.checked_add(FRAME_HEADER_LEN as u64 + of_headers);
     let frames = frame.and_then(|frame| frame.checked_mul(u64::from(count)));
@@ -397,7 +398,8 @@ fn check_flag_combinations(settings: &Settings) -> Result<(), String> {
                     recovery preset verifies; use written or durable"
             .to_owned());
     }
-    let (producers, partitions) = (settings.producers, settings.partitions);
+    let producers = settings.producers;
+    let partitions = settings.partitions;
     if settings.tail_consumers + settings.catch_up_consumers > 0
         && partitions > PARTITIONS_WITH_CONSUMERS_MAX
     {

@@ -130,7 +130,8 @@ fn after_a_crash_unacked_batches_may_survive_but_acked_batches_must_not_be_lost(
     );
     // After a restart, appends continue at the offset and the sequence numbers that follow the
     // recovered batches.
-    let (offset, sequences) = (checker.next_offset(), checker.next_sequence_by_producer());
+    let offset = checker.next_offset();
+    let sequences = checker.next_sequence_by_producer();
     let mut resumed =
         PartitionChecker::starting_at(&content, BENCHMARK_ROUND, PARTITION, offset, &sequences);
     resumed.feed(&stored_batch(&content, 1, 1, 6)).unwrap();

@@ -31,7 +31,8 @@ const EXIT_INCONCLUSIVE: u8 = 3;
 
 pub(crate) fn compare_run_results(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
     check_stdout_is_not_an_input(args.a.0.iter().chain(&args.b.0))?;
-    let (a, b) = (load_result_set(&args.a)?, load_result_set(&args.b)?);
+    let a = load_result_set(&args.a)?;
+    let b = load_result_set(&args.b)?;
     let mut comparison = compare::compare(&a, &b, args.confidence);
     if comparison.rows.is_empty() {
         return Err("neither side contains `run` metrics".into());
@@ -101,7 +102,8 @@ pub(crate) fn compare_microbenchmarks(
         check_stdout_is_not_an_input(paths.iter())?;
         paths.iter().map(|path| read_result_file(path)).collect()
     };
-    let (a, b) = (read(&args.a)?, read(&args.b)?);
+    let a = read(&args.a)?;
+    let b = read(&args.b)?;
     let comparison =
         compare::compare_microbenchmark_results(&a, &b, args.confidence, args.least / 100.0)?;
     print_warnings(given.micro_bench_compare_warnings(args).iter().chain(&comparison.warnings));

@@ -274,7 +274,8 @@ fn raise_and_report_resource_limits(runtime: Runtime, shards: u16, quiet: bool) 
     let mut notes = raise_soft_limits();
     let limits = Resources::detect().fit(Limits::default(), shards.into());
     if limits != Limits::default() {
-        let (files, mib) = (limits.active_files + limits.open_files, limits.write_bytes >> 20);
+        let files = limits.active_files + limits.open_files;
+        let mib = limits.write_bytes >> 20;
         notes.push(format!("scaled to the machine: {files} open files and {mib} MiB per shard"));
     }
     if !quiet && !notes.is_empty() {

@@ -187,7 +187,8 @@ pub(crate) fn check_schema_version(path: &Path, value: Value) -> Result<Value, S
     if let Some(preset) =
         value.as_array().and_then(|points| html::multi_run_page::detect_preset(points))
     {
-        let (path, name) = (path.display(), preset.name());
+        let path = path.display();
+        let name = preset.name();
         return Err(format!("{path} is a result of `run {name}`, which only `report` reads"));
     }
     let schema = u64::from(crate::report::SCHEMA_VERSION);

@@ -31,7 +31,8 @@ impl Comparison {
                     (Some(value), Some(unit)) => format_short_quantity(value, unit),
                     (Some(value), None) => metric.format(value),
                 });
-            let (change, verdict) = (metric.format_change(), metric.verdict.label());
+            let change = metric.format_change();
+            let verdict = metric.verdict.label();
             writeln!(out, "{title:<26} {a:>13} {b:>13} {change:>9}  {verdict}")?;
         }
         writeln!(out)?;

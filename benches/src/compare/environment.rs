@@ -45,7 +45,8 @@ pub(super) fn differences(a: &[Value], b: &[Value]) -> Vec<EnvironmentDifference
 fn collect_differences(key: &str, a: &Value, b: &Value, found: &mut Vec<EnvironmentDifference>) {
     let none = Map::new();
     if a.is_object() || b.is_object() {
-        let (in_a, in_b) = (a.as_object().unwrap_or(&none), b.as_object().unwrap_or(&none));
+        let in_a = a.as_object().unwrap_or(&none);
+        let in_b = b.as_object().unwrap_or(&none);
         let only_b = in_b.keys().filter(|key| !in_a.contains_key(*key));
         for name in in_a.keys().chain(only_b) {
             collect_differences(&format!("{key}.{name}"), &a[name], &b[name], found);

@@ -63,7 +63,8 @@ impl FromStr for FailIfCondition {
             [b'<', ..] => (Operator::Less, &rest[1..]),
             _ => (Operator::Greater, &rest[1..]),
         };
-        let (key, limit) = (key.trim(), limit.trim());
+        let key = key.trim();
+        let limit = limit.trim();
         let of_value = key.strip_prefix(ABSOLUTE_LIMIT_PREFIX).map(str::trim_start);
         let key = of_value.unwrap_or(key);
         if key.is_empty() {

@@ -68,10 +68,8 @@ pub(crate) fn compare_microbenchmark_results(
     min_change: f64,
 ) -> Result<MicrobenchmarkComparison, String> {
     let mut warnings = Vec::new();
-    let (of_a, of_b) = (
-        collect_samples_by_row("A", a, &mut warnings)?,
-        collect_samples_by_row("B", b, &mut warnings)?,
-    );
+    let of_a = collect_samples_by_row("A", a, &mut warnings)?;
+    let of_b = collect_samples_by_row("B", b, &mut warnings)?;
     let mut names: Vec<&String> = of_a.keys().chain(of_b.keys()).collect();
     names.sort();
     names.dedup();
@@ -99,7 +97,8 @@ fn compare_row(
     let interval = estimate.and_then(|estimate| estimate.confidence_interval);
     let change = estimate.map(|estimate| estimate.median_pairwise_ratio);
     let is_small = change.is_some_and(|change| (change - 1.0).abs() < min_change);
-    let (before, after) = (median_of(a), median_of(b));
+    let before = median_of(a);
+    let after = median_of(b);
     let margin = NEGLIGIBLE_RELATIVE_CHANGE.max(min_change);
     let verdict = match both {
         Some(_) if is_small && interval.is_some() => {
@@ -147,7 +146,8 @@ fn collect_samples_by_row(
             ));
         }
         let word = |key: &str| document[key].as_str().unwrap_or("?");
-        let (allocator, runtime) = (word("allocator"), word("runtime"));
+        let allocator = word("allocator");
+        let runtime = word("runtime");
         if !seen.insert((bench, allocator, runtime)) {
             warnings.push(strip_control_chars(&format!(
                 "{side}: a later result of {bench} ({allocator}, {runtime}) replaces the rows of \
@@ -176,7 +176,8 @@ fn row_samples(row: &Value) -> RowSamples {
         let all = row["rounds"][key].as_array().into_iter().flatten();
         all.filter_map(Value::as_f64).collect()
     };
-    let (engine, baseline) = (round_values("engine"), round_values("beside"));
+    let engine = round_values("engine");
+    let baseline = round_values("beside");
     // A row that shows its baseline only for information has no ratio.
     let is_compared = row["ratio"].is_number() && engine.len() == baseline.len();
     let samples = match is_compared {
@@ -225,7 +226,9 @@ impl MicrobenchmarkComparison {
                 (Verdict::TooNoisy, ..) => {
                     unknown += 1;
                     let (low, high) = row.ratio_confidence_interval.unwrap_or_default();
-                    let (name, low, high) = (&row.name, change_percent(low), change_percent(high));
+                    let name = &row.name;
+                    let low = change_percent(low);
+                    let high = change_percent(high);
                     writeln!(out, "unknown {name}: too noisy to tell ({low:+.1} to {high:+.1} %)")?;
                 }
                 (Verdict::TooFewSamples, ..) => {
@@ -355,10 +358,8 @@ mod tests {
 
     #[test]
     fn a_change_from_or_to_zero_is_detected() {
-        let (none, some) = (
-            microbenchmark_result("all", "1", 0.0, false),
-            microbenchmark_result("all", "1", 3.0, false),
-        );
+        let none = microbenchmark_result("all", "1", 0.0, false);
+        let some = microbenchmark_result("all", "1", 3.0, false);
         let (worse, text) = regression_flag_and_report(&none, &none);
         assert!(!worse && text.contains("1 unchanged"), "{text}");
         let (worse, text) = regression_flag_and_report(&none, &some);

@@ -147,10 +147,8 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
     let mut inconsistent_keys = Vec::new();
     let mut rows = Vec::new();
     for metric in metrics::metrics_in_either_result_set(&a.runs, &b.runs) {
-        let (of_a, of_b) = (
-            metric.samples_in(&a.runs, runs_are_samples),
-            metric.samples_in(&b.runs, runs_are_samples),
-        );
+        let of_a = metric.samples_in(&a.runs, runs_are_samples);
+        let of_b = metric.samples_in(&b.runs, runs_are_samples);
         inconsistent_keys.extend(
             (of_a.value_contradicts_samples || of_b.value_contradicts_samples)
                 .then(|| metric.key.clone()),
@@ -278,7 +276,8 @@ fn round_size_warning(a: &ResultSet, b: &ResultSet) -> Option<String> {
         let bytes = settings["total_bytes"].as_u64()?.checked_div(settings["rounds"].as_u64()?)?;
         (run["append"].is_object() && settings["duration_s"].is_null()).then_some((bytes, name))
     });
-    let ((least, smallest), (most, largest)) = (sizes.clone().min()?, sizes.max()?);
+    let (least, smallest) = sizes.clone().min()?;
+    let (most, largest) = sizes.max()?;
     (most as f64 > least as f64 * COMPARABLE_ROUND_SIZE_RATIO_MAX).then(|| {
         format!(
             "a round has {} in {smallest} and {} in {largest}, so the results are not comparable: a \

@@ -68,7 +68,9 @@ fn a_real_difference_is_reported_as_better_or_worse() {
 #[test]
 fn noise_is_rarely_reported_as_a_difference() {
     let mut rng = Rng::new(2);
-    let (mut rows, mut false_positives, mut failed) = (0, 0, 0);
+    let mut rows = 0;
+    let mut false_positives = 0;
+    let mut failed = 0;
     let gate: FailIfCondition = "append.mb_per_s<-5%".parse().unwrap();
     for _ in 0..500 {
         // The rounds vary by 20 %, as on a shared disk.

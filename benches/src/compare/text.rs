@@ -68,7 +68,8 @@ impl Comparison {
         if !differences.is_empty() {
             writeln!(out, "warning: the environments differ:")?;
             for difference in differences.iter().take(ENVIRONMENT_DIFFERENCES_SHOWN_MAX) {
-                let (a, b) = (display_value(&difference.a), display_value(&difference.b));
+                let a = display_value(&difference.a);
+                let b = display_value(&difference.b);
                 writeln!(out, "  {:<36} A {a}, B {b}", difference.key)?;
             }
             let more = differences.len().saturating_sub(ENVIRONMENT_DIFFERENCES_SHOWN_MAX);

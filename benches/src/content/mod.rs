@@ -306,7 +306,8 @@ mod tests {
         let sizes = Sizes { messages: 2..9, payload: 0..500, headers: 3, entropy_percent: 100 };
         let content = Content::of(5, &sizes).unwrap();
         let mut outbox = Outbox::new(&content);
-        let (mut counts, mut payloads) = (Vec::new(), Vec::new());
+        let mut counts = Vec::new();
+        let mut payloads = Vec::new();
         for sequence in 0..200 {
             let batch = outbox.batch(batch_id(sequence));
             assert_eq!(batch.len(), content.batch_len(batch_id(sequence)));

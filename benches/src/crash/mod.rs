@@ -91,7 +91,8 @@ pub(crate) fn run_kill_and_verify_cycles(
     }
     let mut rng = Rng::new(settings.seed);
     let mut sent = SentBatchCounts::empty(settings.producers, settings.partitions);
-    let (poll_bytes, unwatched) = (settings.poll_bytes_max, LiveCounters::default());
+    let poll_bytes = settings.poll_bytes_max;
+    let unwatched = LiveCounters::default();
     let context = RoundContext {
         content: &content,
         round: 0,
@@ -121,7 +122,8 @@ pub(crate) fn run_kill_and_verify_cycles(
     // Save the batch counts for a later `corelog-bench verify` only after a complete test. After an
     // interruption, the files hold batches that `sent` does not count.
     if work_dir.keeps() && outcome.end_reason == RunEndReason::Complete {
-        let (seed, sizes) = (settings.seed, settings.batch_sizes.clone());
+        let seed = settings.seed;
+        let sizes = settings.batch_sizes.clone();
         KeptRoundRecord { round: 0, seed, batch_sizes: sizes, has_retention: false, sent }
             .save(work_dir)?;
     }

@@ -298,7 +298,8 @@ fn check_write_cache(facts: &SystemFacts) -> CheckResult {
 }
 
 fn check_sync_methods(facts: &SystemFacts) -> CheckResult {
-    let (name, mut medians) = ("sync methods", Vec::new());
+    let name = "sync methods";
+    let mut medians = Vec::new();
     for (method, median_us) in &facts.disk_probe.p50_us_by_sync_method {
         match median_us {
             Ok(us) => medians.push(format!("{} {}", method.name(), format_time(*us))),

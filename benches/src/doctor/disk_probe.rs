@@ -90,7 +90,8 @@ impl DiskProbeResults {
                 ..DiskProbeResults::default()
             };
         }
-        let (glommio_runtime, ring_runtime) = (tried(0, Runtime::Glommio), tried(1, Runtime::Ring));
+        let glommio_runtime = tried(0, Runtime::Glommio);
+        let ring_runtime = tried(1, Runtime::Ring);
         let engine =
             if best == Runtime::Ring { ring_runtime.clone() } else { glommio_runtime.clone() };
         DiskProbeResults {
@@ -169,7 +170,8 @@ fn measure_durable_append_p50_us(
     let engine = OneShard::open_with(builder.journal(true).journal_bytes(4 << 20), interrupt)?;
     engine.topic(0, corelog::TopicConfig::default())?;
     let batch = micro::batches(1, 100)?.remove(0);
-    let (mut latency, began) = (Latency::default(), Instant::now());
+    let mut latency = Latency::default();
+    let began = Instant::now();
     while latency.count() < 4 * u64::from(SYNCED_WRITES_PER_METHOD) && began.elapsed() < TIME_LIMIT
     {
         let sent = Instant::now();

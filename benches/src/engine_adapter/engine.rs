@@ -106,7 +106,8 @@ fn create_topic(
     requirements: &EngineRequirements,
     interrupt: &Interrupt,
 ) -> Result<(), EngineError> {
-    let (catalog, config) = (client.catalog(), topic_config(topic, requirements));
+    let catalog = client.catalog();
+    let config = topic_config(topic, requirements);
     // With the journal, a partition's directory is created on first use. Trigger that now, so that
     // it is not measured.
     let touch = |partitions: Range<u32>| {
@@ -298,7 +299,8 @@ mod tests {
 
     #[test]
     fn an_interrupt_stops_the_creation_of_partitions() {
-        let (work_dir, interrupt) = (test_dir("subject-interrupt"), Interrupt::default());
+        let work_dir = test_dir("subject-interrupt");
+        let interrupt = Interrupt::default();
         let requirements =
             Settings::for_tests().engine_requirements(&Content::new(1, 1, 100).unwrap(), 1);
         let requirements =
@@ -311,7 +313,8 @@ mod tests {
 
     #[test]
     fn calls_block_while_the_in_flight_limit_is_reached() {
-        let (work_dir, interrupt) = (test_dir("subject-busy"), Interrupt::default());
+        let work_dir = test_dir("subject-busy");
+        let interrupt = Interrupt::default();
         let content = Content::new(1, 1, 100).unwrap();
         let limits = Limits { client_requests_in_flight: 1, ..Limits::default() };
         let builder = corelog::Engine::builder(work_dir.round_dir(0)).shards(1);

@@ -37,10 +37,8 @@ impl BackgroundCpuLoad {
         let allowed = sched_getaffinity(None).ok()?;
         let before = kernel_files::read_trimmed("/proc/stat")?;
         thread::sleep(SAMPLE_DURATION);
-        let (after, average) = (
-            kernel_files::read_trimmed("/proc/stat")?,
-            kernel_files::read_trimmed("/proc/loadavg")?,
-        );
+        let after = kernel_files::read_trimmed("/proc/stat")?;
+        let average = kernel_files::read_trimmed("/proc/loadavg")?;
         BackgroundCpuLoad::parse(&before, &after, &average, |cpu| {
             cpu < CpuSet::MAX_CPU && allowed.is_set(cpu)
         })
@@ -59,7 +57,8 @@ impl BackgroundCpuLoad {
                 .filter(|(cpu, ..)| is_allowed(*cpu));
             cpus.fold((0_u64, 0_u64), |sum, (_, busy, all)| (sum.0 + busy, sum.1 + all))
         };
-        let (first, last) = (sum(before), sum(after));
+        let first = sum(before);
+        let last = sum(after);
         let all = last.1.checked_sub(first.1).filter(|all| *all > 0)?;
         Some(BackgroundCpuLoad {
             cpu_utilisation: last.0.saturating_sub(first.0) as f64 / all as f64,
@@ -99,7 +98,9 @@ fn parse_cpu_busy_and_total_ticks(line: &str) -> Option<(usize, u64, u64)> {
     // Skip the fields after the eighth: they count virtual machine guest time, which the `user` and
     // `nice` fields already include.
     let ticks: Vec<u64> = fields.take(8).map(str::parse).collect::<Result<_, _>>().ok()?;
-    let (all, idle, iowait) = (ticks.iter().sum::<u64>(), ticks.get(3)?, ticks.get(4)?);
+    let all = ticks.iter().sum::<u64>();
+    let idle = ticks.get(3)?;
+    let iowait = ticks.get(4)?;
     Some((cpu, all - idle - iowait, all))
 }
 

@@ -188,7 +188,8 @@ mod tests {
         let unknown = Machine::default().to_json();
         let dir = crate::work_dir::tests::test_dir("machine");
         let known = Machine::detect(dir.path()).to_json();
-        let (mut of_unknown, mut of_known) = (Vec::new(), Vec::new());
+        let mut of_unknown = Vec::new();
+        let mut of_known = Vec::new();
         collect_key_paths("", &unknown, &mut of_unknown);
         collect_key_paths("", &known, &mut of_known);
         assert_eq!(of_unknown, of_known);

@@ -75,7 +75,9 @@ fn find_mount(mountinfo: &str, number: (u32, u32), dir: &Path) -> Option<Mount> 
         let right: Vec<&str> = right.split(' ').collect();
         // The fields of a line: id parent major:minor root mount-point options [optional..] - type
         // source super-options
-        let (device, point, options) = (left.get(2)?, left.get(4)?, left.get(5)?);
+        let device = left.get(2)?;
+        let point = left.get(4)?;
+        let options = left.get(5)?;
         let point = point.replace("\\040", " ");
         let holds_dir = dir.starts_with(&point);
         let mount = Mount {
@@ -150,7 +152,8 @@ mod tests {
     #[test]
     fn whether_ext4_has_a_journal_is_read_from_sysfs() {
         let temp_dir = crate::work_dir::tests::test_dir("machine-journal");
-        let (dir, sys) = (temp_dir.path(), temp_dir.path().join("sys"));
+        let dir = temp_dir.path();
+        let sys = temp_dir.path().join("sys");
         for folder in ["dev/block", "fs/ext4/sda2"] {
             fs::create_dir_all(sys.join(folder)).unwrap();
         }

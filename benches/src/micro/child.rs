@@ -68,7 +68,8 @@ pub fn observe(mut command: Command) -> Result<Told, Failed> {
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let mut child = KillOnDrop(child);
     let stdout = child.0.stdout.take().expect("piped");
-    let (mut measurements, mut is_killed) = (Told::new(), false);
+    let mut measurements = Told::new();
+    let mut is_killed = false;
     for line in BufReader::new(stdout).lines() {
         let line = line?;
         match line.split_once(' ') {

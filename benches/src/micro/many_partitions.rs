@@ -36,7 +36,8 @@ impl Many<'_> {
         if self.topic == 0 {
             catalog.create_stream("bench").wait()?;
         }
-        let (name, mut longest) = (self.topic.to_string(), Duration::ZERO);
+        let name = self.topic.to_string();
+        let mut longest = Duration::ZERO;
         for created in (0..self.partitions).step_by(PARTITIONS_PER_CREATE_REQUEST as usize) {
             let begun = Instant::now();
             let partitions = (self.partitions - created).min(PARTITIONS_PER_CREATE_REQUEST);

@@ -144,7 +144,8 @@ fn print_report(
     machine: &Machine,
     tables: &[Table],
 ) -> io::Result<()> {
-    let (rounds, runtime) = (run.options.rounds(), run.options.runtime);
+    let rounds = run.options.rounds();
+    let runtime = run.options.runtime;
     writeln!(
         out,
         "<!-- {}; on {runtime}; {rounds} rounds; {} -->",

@@ -154,7 +154,8 @@ impl<'a, E: Engine> Consumer<'a, E> {
         let cursor = &self.cursors[cursor_index];
         let producers_were_done = self.producers_done();
         let wait = if producers_were_done { Duration::ZERO } else { POLL_WAIT };
-        let (offset, bytes) = (cursor.checker.next_offset(), self.context.poll_bytes_max);
+        let offset = cursor.checker.next_offset();
+        let bytes = self.context.poll_bytes_max;
         let call = self.engine.poll(BenchmarkTopic::Written, cursor.partition, offset, bytes, wait);
         let sent = Instant::now();
         Box::pin(async move { (cursor_index, sent, producers_were_done, call.await) })

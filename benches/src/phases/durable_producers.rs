@@ -86,7 +86,8 @@ pub(crate) fn read_back_and_verify<E: Engine>(
     sent: &SentBatchCounts,
 ) -> Result<(), RunError> {
     for number in 0..sent.partition_count() {
-        let (partition, batches) = (first_partition + number, sent.counts_by_producer(number));
+        let partition = first_partition + number;
+        let batches = sent.counts_by_producer(number);
         let end_offset = batches.iter().map(|batches| u64::from(*batches)).sum();
         let log = PartitionToRead { topic: BenchmarkTopic::Durable, partition, end_offset };
         let checker =
@@ -108,7 +109,8 @@ fn append_and_wait<E: Engine>(
 ) -> Result<(TimedOperation, Instant), RunError> {
     let id = BatchId { round: context.round, producer: 0, partition: 0, sequence };
     let batch = outbox.batch(id);
-    let (bytes, messages) = (batch.len() as u64, u64::from(context.content.message_count(id)));
+    let bytes = batch.len() as u64;
+    let messages = u64::from(context.content.message_count(id));
     let sent_at = Instant::now();
     let mut outstanding = Outstanding::on_this_thread();
     let mut completed = outstanding.push(sent_at, engine.append(BenchmarkTopic::Durable, 0, batch));

@@ -90,7 +90,8 @@ impl AppendPlan {
         weight: impl Fn(u32) -> f64,
     ) -> AppendPlan {
         let all: f64 = pairs.iter().map(|(_, partition)| weight(*partition)).sum();
-        let (mut cumulative_weight, mut assigned) = (0.0, 0);
+        let mut cumulative_weight = 0.0;
+        let mut assigned = 0;
         let assignment = |(producer, partition): (u16, u32)| {
             cumulative_weight += weight(partition);
             // Round the cumulative total, so that the shares add up to `batches` despite rounding.
@@ -316,7 +317,8 @@ mod tests {
         plan: &AppendPlan,
         before: &SentBatchCounts,
     ) -> (HashSet<(u16, u32, u32)>, SentBatchCounts) {
-        let (mut seen, mut sent) = (HashSet::new(), before.clone());
+        let mut seen = HashSet::new();
+        let mut sent = before.clone();
         for producer in 0..plan.producers {
             let mut cursor = plan.cursor_for_producer(producer, before);
             let mut batches = cursor.take_warm_up_partitions_and_sequences();

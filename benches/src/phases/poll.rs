@@ -105,7 +105,8 @@ pub(crate) fn read_and_check_partition<'a, E: Engine>(
             continue;
         };
         let received_at = Instant::now();
-        let (before, checked_before) = (checker.next_offset(), checker.messages_checked());
+        let before = checker.next_offset();
+        let checked_before = checker.messages_checked();
         let records = records.map_err(|source| RunError::Engine {
             operation: format!("polling partition {partition} at offset {before}"),
             source,

@@ -267,7 +267,8 @@ impl<'a, E: Engine> Producer<'a, E> {
         let id =
             BatchId { round, producer: self.producer_id, partition: topic_partition, sequence };
         let batch = outbox.batch(id);
-        let (bytes, messages) = (batch.len() as u64, u64::from(content.message_count(id)));
+        let bytes = batch.len() as u64;
+        let messages = u64::from(content.message_count(id));
         let sent_at = Instant::now();
         if let Some(times) = self.send_times {
             times.record(id, scheduled_at, sent_at);

@@ -82,7 +82,8 @@ fn run_producers(
     load: ProducerWorkload<'_>,
 ) -> Result<(PhaseStats, SentBatchCounts), RunError> {
     let content = Content::new(1, 1, 100).unwrap();
-    let (interrupt, live) = (Interrupt::default(), LiveCounters::default());
+    let interrupt = Interrupt::default();
+    let live = LiveCounters::default();
     let context = RoundContext {
         content: &content,
         round: 0,
@@ -204,7 +205,8 @@ fn the_measurement_start_callback_is_called_once_after_the_warm_up() {
 fn an_interrupt_stops_the_warm_up() {
     let plan = AppendPlan::new(1, 1000, 1).without_batch_limit();
     let content = Content::new(1, 1, 100).unwrap();
-    let (interrupt, live) = (Interrupt::default(), LiveCounters::default());
+    let interrupt = Interrupt::default();
+    let live = LiveCounters::default();
     interrupt.raise();
     let context = RoundContext {
         content: &content,
@@ -214,7 +216,8 @@ fn an_interrupt_stops_the_warm_up() {
         live_counters: &live,
     };
     let engine = StallingEngine::default();
-    let (load, mut sent) = (closed_loop_load(&plan), SentBatchCounts::empty(1, 1000));
+    let load = closed_loop_load(&plan);
+    let mut sent = SentBatchCounts::empty(1, 1000);
     produce::run_producers(&engine, context, load, &StartBarrier::new(&load), None, &mut sent)
         .unwrap();
     assert_eq!(sent.total(), 0);

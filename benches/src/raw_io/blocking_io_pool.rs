@@ -88,8 +88,8 @@ impl BlockingIoPool {
     pub(super) fn start(slots: usize) -> io::Result<BlockingIoPool> {
         let completion_channel = channel();
         let start = |_| {
-            let ((sender, requests), completion_channel) =
-                (channel::<BlockingRequest>(), completion_channel.0.clone());
+            let (sender, requests) = channel::<BlockingRequest>();
+            let completion_channel = completion_channel.0.clone();
             // SAFETY: every request comes from `push`, whose caller keeps the file open and the
             // buffer valid until the request completes.
             let serve =

@@ -56,7 +56,9 @@ fn measure_requests_per_s(raw_io: &RawIo, rings: usize, writes: bool) -> Result<
         |path, ring| {
             let failed = |error| RawIoError::new(Step::Ring, path, error);
             let mut idle: Vec<usize> = (0..QUEUE_DEPTH).collect();
-            let (start, mut block, mut count) = (Instant::now(), 0, 0);
+            let start = Instant::now();
+            let mut block = 0;
+            let mut count = 0;
             while start.elapsed() < WARM_UP_TIME + MEASURED_TIME {
                 raw_io.check_interrupt(path)?;
                 for slot in idle.drain(..) {

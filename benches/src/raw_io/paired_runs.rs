@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn the_baseline_runs_before_and_after_the_engine() {
-        let (work_dir, begun) = (test_dir("pairs-around"), RefCell::new(Vec::new()));
+        let work_dir = test_dir("pairs-around");
+        let begun = RefCell::new(Vec::new());
         let begin = |name: &'static str| {
             begun.borrow_mut().push(name);
             Ok::<_, WorkDirError>(begun.borrow().len())

@@ -30,7 +30,8 @@ pub(super) fn run_jobs<J: Sync>(
         // A thread whose preparation failed must also reach the barrier, or the others would wait
         // for ever.
         barrier.wait();
-        let (mut ring, start) = (ready?, Instant::now());
+        let mut ring = ready?;
+        let start = Instant::now();
         work(job, &mut ring)?;
         Ok(RingTiming { start, end: Instant::now(), kernel_features: ring.kernel_features() })
     };

@@ -229,8 +229,9 @@ impl Ring {
     fn queue_request(&mut self, slot: usize, position: u64, write_sync: Option<WriteSync>) {
         assert!(!self.is_slot_busy[slot], "slot {slot} already has a request in flight");
         self.is_slot_busy[slot] = true;
-        let (pointer, len, target) =
-            (self.slots.slot_ptr(slot), self.slots.slot_bytes(), self.file_index_by_slot[slot]);
+        let pointer = self.slots.slot_ptr(slot);
+        let len = self.slots.slot_bytes();
+        let target = self.file_index_by_slot[slot];
         let is_linked = write_sync == Some(WriteSync::LinkedFdatasync);
         match &mut self.backend {
             Backend::Uring(ring) => {

@@ -61,7 +61,8 @@ fn write_round_robin(
         raw_io.check_interrupt(&paths[0])?;
         ring.submit(1).map_err(|error| RawIoError::new(Step::Ring, &paths[0], error))?;
         while let Some(done) = ring.next_completion() {
-            let (position, path) = (positions[done.buffer_slot], &paths[done.buffer_slot]);
+            let position = positions[done.buffer_slot];
+            let path = &paths[done.buffer_slot];
             let failed = |error| RawIoError::new(Step::Write { position }, path, error);
             positions[done.buffer_slot] += u64::from(done.transferred_bytes.map_err(failed)?);
             if positions[done.buffer_slot] < (shape.block * WRITES_PER_FILE) as u64 {
@@ -103,7 +104,8 @@ mod tests {
 
     #[test]
     fn an_interrupt_stops_the_measurement_and_removes_its_files() {
-        let (dir, interrupt) = (test_dir("scattered-stopped"), Interrupt::default());
+        let dir = test_dir("scattered-stopped");
+        let interrupt = Interrupt::default();
         interrupt.raise();
         let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), interrupt);
         assert_eq!(raw_io.scattered(3, IO_SHAPE).unwrap_err().step, Step::Interrupted);

@@ -92,7 +92,8 @@ pub(super) fn measure_concurrent_write_and_read(
     }));
     let timings = run_jobs(raw_io, bytes, shape, &both)?;
     let (wrote, read) = timings.split_at(shape.rings);
-    let (writes, ended) = (combine_timings(bytes, shape, wrote), Instant::now());
+    let writes = combine_timings(bytes, shape, wrote);
+    let ended = Instant::now();
     sync_files(&both[..shape.rings])?;
     Ok(WritesAndReads {
         writes,
@@ -208,7 +209,8 @@ impl JobRunner<'_> {
         let mut positions = vec![0; self.ring.slot_count()];
         // The slot that has been idle longest is used next.
         let mut idle: VecDeque<usize> = (0..positions.len()).collect();
-        let (mut next, mut syncs) = (0, self.job.sync_schedule);
+        let mut next = 0;
+        let mut syncs = self.job.sync_schedule;
         loop {
             while next < blocks
                 && self.ring.in_flight() < depth + syncs.in_flight() as usize

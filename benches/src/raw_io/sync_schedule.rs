@@ -66,7 +66,8 @@ mod tests {
     #[test]
     fn syncs_are_evenly_spaced_and_a_due_sync_waits_for_the_previous_one() {
         let mut schedule = SyncSchedule::new(SyncPlan { sync_count: 2, in_flight_max: 1 }, 0, 1, 6);
-        let (plain, synced) = (Some(WriteSync::Unsynced), Some(WriteSync::LinkedFdatasync));
+        let plain = Some(WriteSync::Unsynced);
+        let synced = Some(WriteSync::LinkedFdatasync);
         assert_eq!(
             [0, 1, 2, 3].map(|at| schedule.try_schedule_sync_for_block(at, 6)),
             [plain, synced, plain, None]

@@ -266,7 +266,8 @@ mod tests {
         matched.measure_read_mb_per_s(&raw_io).unwrap();
         for (path, at) in matched.paths(&raw_io).zip([0, 8, 1000, 3000, 4095]) {
             let intact = fs::read(&path).unwrap();
-            let (mut damaged, last) = (intact.clone(), intact.len() - 4096);
+            let mut damaged = intact.clone();
+            let last = intact.len() - 4096;
             damaged[last + at] ^= 1;
             fs::write(&path, damaged).unwrap();
             let error = matched.measure_read_mb_per_s(&raw_io).unwrap_err();

@@ -111,8 +111,8 @@ fn effect_of_syncs(run: &Value) -> Option<String> {
     let (often, name) = summary.periodic_sync_baseline_comparison(&run["append"])?;
     let difference = often.baseline / summary.with_sync.as_ref()?.baseline - 1.0;
     (difference.abs() > NOTABLE_BASELINE_DIFFERENCE && run["append"]["loop"] != "open").then(|| {
-        let (share, rate) =
-            (format_percent(often.fraction), format_quantity(often.baseline, "MB/s"));
+        let share = format_percent(often.fraction);
+        let rate = format_quantity(often.baseline, "MB/s");
         format!("Appends reach {share} of {name} ({rate}).")
     })
 }

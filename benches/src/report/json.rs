@@ -34,7 +34,8 @@ impl Report<'_> {
 
     /// Returns the complete JSON report.
     pub(crate) fn to_json(&self) -> Value {
-        let (results, mut json) = (self.results, self.metadata_json());
+        let results = self.results;
+        let mut json = self.metadata_json();
         let mut put = |key: &str, value: Value| json.insert(key.to_owned(), value);
         let names: Vec<_> = results.phases.iter().map(|phase| phase.name).collect();
         put("phases", json!(names));
@@ -73,7 +74,8 @@ impl Report<'_> {
     }
 
     fn baseline_json(&self) -> Value {
-        let (settings, results) = (self.settings, self.results);
+        let settings = self.settings;
+        let results = self.results;
         let baseline_median = |name| self.phase(name).and_then(Phase::baseline_median);
         let (method, synced) = results.synced_write_latencies.best();
         let has_synced = synced.count() > 0;
@@ -117,7 +119,8 @@ fn median_over_rounds(phase: &Phase, value_of: impl Fn(&PhaseRound) -> f64) -> O
 }
 
 fn phase_json(phase: &Phase) -> Value {
-    let (service, latency) = (phase.service_time(), phase.user_visible_latency());
+    let service = phase.service_time();
+    let latency = phase.user_visible_latency();
     let is_append = !phase.ack_level.is_empty();
     let bytes = phase.bytes();
     let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.resource_usage));

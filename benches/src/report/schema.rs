@@ -36,7 +36,8 @@ impl JsonOutputKind {
         let mut schema = parse(own);
         if self != JsonOutputKind::Run && own.contains("#/$defs/") {
             let run = parse(RUN_SCHEMA);
-            let (properties, definitions) = (&run["properties"], &run["$defs"]);
+            let properties = &run["properties"];
+            let definitions = &run["$defs"];
             schema["$defs"] = json!({
                 "program": properties["program"],
                 "machine": properties["machine"],

@@ -39,7 +39,9 @@ impl PhaseSummary {
     /// Summarises the phase `name` in the JSON of a run.
     pub(super) fn from_run_json(run: &Value, name: &str) -> PhaseSummary {
         let phase = &run[name];
-        let (figure, matched, synced) = (&phase["figure"], &phase["matched"], &phase["with_sync"]);
+        let figure = &phase["figure"];
+        let matched = &phase["matched"];
+        let synced = &phase["with_sync"];
         let p50_us = phase["latency_us"]["p50"].as_f64();
         let (engine, is_time) = match figure["unit"].as_str() {
             Some("us") => (p50_us, true),
@@ -47,7 +49,8 @@ impl PhaseSummary {
             _ => (figure["engine"].as_f64(), false),
         };
         let compare = |engine: Option<f64>, baseline: &Value, ratios: &Value| {
-            let (engine, baseline) = (engine?, baseline.as_f64()?);
+            let engine = engine?;
+            let baseline = baseline.as_f64()?;
             let fraction = fraction_of_baseline_speed(engine, baseline, is_time);
             let bound =
                 |at: usize| Some(fraction_of_baseline_speed(ratios[at].as_f64()?, 1.0, is_time));

@@ -101,7 +101,8 @@ fn sample_results() -> RunResults {
 }
 
 fn with_report<T>(results: &RunResults, inspect: impl FnOnce(&Report<'_>) -> T) -> T {
-    let (settings, machine) = (Settings::for_tests(), Machine::default());
+    let settings = Settings::for_tests();
+    let machine = Machine::default();
     let started = UNIX_EPOCH + Duration::from_millis(1_796_035_699_500);
     let percentiles = Percentiles::default();
     inspect(&Report {
@@ -442,7 +443,8 @@ fn durable_appends_without_a_device_flush_cause_a_warning() {
             ..crate::machine::Device::default()
         };
         let machine = Machine { device: Some(device), ..Machine::default() };
-        let (settings, started) = (Settings::for_tests(), UNIX_EPOCH);
+        let settings = Settings::for_tests();
+        let started = UNIX_EPOCH;
         let percentiles = Percentiles::default();
         Report {
             settings: &settings,

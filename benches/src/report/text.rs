@@ -53,7 +53,8 @@ impl Report<'_> {
             count => format!("Medians of {count} rounds"),
         };
         let load = self.phase("append").and_then(|phase| phase.rounds.first()).map(|round| {
-            let (bytes, batch) = (HumanBytes(round.bytes), HumanBytes(results.mean_batch_bytes));
+            let bytes = HumanBytes(round.bytes);
+            let batch = HumanBytes(results.mean_batch_bytes);
             format!(" of {bytes} in batches of {batch}")
         });
         let disk =

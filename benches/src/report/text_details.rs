@@ -62,7 +62,8 @@ impl Report<'_> {
             let interval = share.interval_95.map_or(String::new(), |(low, high)| {
                 format!(", 95 % interval {} to {}", format_percent(low), format_percent(high))
             });
-            let (fraction, value) = (format_percent(share.fraction), value(share.baseline));
+            let fraction = format_percent(share.fraction);
+            let value = value(share.baseline);
             format!("{fraction} of {baseline} ({method}{value}){interval}")
         };
         let raw = match &summary.raw {
@@ -115,7 +116,8 @@ impl Report<'_> {
     /// Prints the latency percentiles and a description of the measured operation.
     fn print_latency(&self, out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
         let line = |out: &mut dyn Write, latency: &Latency, what: &str| {
-            let (line, count) = (self.percentiles.format_line(latency), latency.count());
+            let line = self.percentiles.format_line(latency);
+            let count = latency.count();
             // The sample count shows how reliable the percentiles are.
             writeln!(out, "{:<8} {line} per {what} ({count} samples)", "")
         };

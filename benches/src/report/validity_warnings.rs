@@ -71,7 +71,8 @@ impl Report<'_> {
     }
 
     fn more_shards_than_cpus_warning(&self) -> Option<String> {
-        let (shards, cpus) = (self.settings.shards, self.machine.cpu.usable_cpu_count?);
+        let shards = self.settings.shards;
+        let cpus = self.machine.cpu.usable_cpu_count?;
         (u64::from(shards) > cpus).then(|| {
             format!(
                 "There are more shards ({shards}) than CPUs ({cpus}), so shards wait for each \
@@ -167,7 +168,8 @@ fn unsteady_throughput_warning(phase: &Phase, length_setting: &str) -> Option<St
     };
     let in_first = slots.partition_point(|(begin, ..)| *begin < third);
     let before_last = slots.partition_point(|(begin, ..)| *begin < 2 * third);
-    let (first, last) = (rate(&slots[..in_first]), rate(&slots[before_last..]));
+    let first = rate(&slots[..in_first]);
+    let last = rate(&slots[before_last..]);
     let warm_up = match phase.name {
         "poll" | "verify" => "",
         _ => ", or exclude the start with --warm-up",
@@ -189,7 +191,8 @@ fn behind_schedule_warning(phase: &Phase, burst: f64) -> Option<String> {
     if elapsed == 0.0 {
         return None;
     }
-    let (due, count) = (operations_per_s * elapsed, phase.service_time().count() as f64);
+    let due = operations_per_s * elapsed;
+    let count = phase.service_time().count() as f64;
     // Allow the count to fall short by three standard deviations. For Poisson arrivals, the
     // variance of the count equals its expected value, `due`, and bursts multiply the variance by
     // the burst size.

@@ -37,7 +37,8 @@ pub(crate) fn warnings_of_run_series(all: &[Value]) -> Vec<String> {
     let is_shared = |warning: &&str| counts[warning] == points.len();
     let shared = points.iter().take(1).flat_map(warnings_of_run).filter(is_shared);
     let partial = all.get(points.len()).map(|last| {
-        let (complete, planned) = (points.len(), &last["series"]["planned_rows"]);
+        let complete = points.len();
+        let planned = &last["series"]["planned_rows"];
         format!("The series was interrupted after {complete} of {planned} runs, so it is partial.")
     });
     let mut warnings: Vec<_> = partial.into_iter().chain(shared.map(str::to_owned)).collect();

@@ -83,7 +83,8 @@ impl SeriesRow for ShardCountResult {
             let per_shard = speed.mb_per_s / f64::from(self.shards);
             let [total, each, raw] =
                 [speed.mb_per_s, per_shard, speed.raw_io_mb_per_s].map(format_number);
-            let (raw, share) = (format!("{raw:>10}"), format_percent(speed.share));
+            let raw = format!("{raw:>10}");
+            let share = format_percent(speed.share);
             format!("{total:>13}{each:>11}{} {share:>7}", only_in_full(detail, &raw))
         };
         let append = &self.append.total;
@@ -104,7 +105,8 @@ impl SeriesRow for ShardCountResult {
             let total = PhaseThroughput::from_results(results, name);
             ShardedThroughput { mb_per_s_per_shard: total.mb_per_s / f64::from(shards), total }
         };
-        let (append, poll) = (throughput("append"), throughput("poll"));
+        let append = throughput("append");
+        let poll = throughput("poll");
         ShardCountResult { shards, partitions, producers, total_bytes, append, poll }
     }
 }

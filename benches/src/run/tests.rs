@@ -78,7 +78,8 @@ impl EngineOpener for InMemoryOpener {
             requirements.appends_in_flight_max >= 4 && requirements.bytes_in_flight_max >= 4 * 942
         );
         self.times_opened.fetch_add(1, Ordering::Relaxed);
-        let (logs, interrupt) = (Arc::clone(&self.logs), self.interrupt.clone());
+        let logs = Arc::clone(&self.logs);
+        let interrupt = self.interrupt.clone();
         Ok(InMemoryEngine { logs, fault: self.fault, interrupt, dir: dir.to_owned() })
     }
 }
@@ -314,7 +315,8 @@ fn an_interrupted_run_keeps_its_measurements() {
     let [append, poll, durable] = &results.phases[..] else { panic!("{:?}", results.phases) };
     assert_eq!((append.rounds.len(), poll.rounds.len(), durable.rounds.len()), (2, 1, 1));
     // The last round was interrupted, so it has fewer appends, but its measurements are valid.
-    let (whole, interrupted) = (&append.rounds[0], &append.rounds[1]);
+    let whole = &append.rounds[0];
+    let interrupted = &append.rounds[1];
     assert!(
         interrupted.service_time.count() > 0
             && interrupted.service_time.count() < whole.service_time.count()
@@ -388,7 +390,8 @@ fn a_run_with_random_sizes_and_shuffled_partitions_passes_verification() {
         ..small_settings()
     };
     let results = run_with_fault("run-drawn", &randomised, Fault::None).unwrap();
-    let (append, poll) = (results.phase("append").unwrap(), results.phase("poll").unwrap());
+    let append = results.phase("append").unwrap();
+    let poll = results.phase("poll").unwrap();
     // In both rounds, each of the six producer-partition pairs sends one extra batch as a warm-up.
     assert_eq!(
         append.user_visible_latency().count() + 12,

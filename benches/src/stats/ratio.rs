@@ -61,7 +61,8 @@ fn mann_whitney_critical_u(a: usize, b: usize, alpha: f64) -> Option<usize> {
 /// Like `mann_whitney_critical_u`, but uses the normal approximation, for samples that are too
 /// large for the exact distribution.
 fn approximate_mann_whitney_critical_u(a: usize, b: usize, alpha: f64) -> usize {
-    let (a, b) = (a as f64, b as f64);
+    let a = a as f64;
+    let b = b as f64;
     let deviation = (a * b * (a + b + 1.0) / 12.0).sqrt();
     let k = a * b / 2.0 - normal_quantile(1.0 - alpha / 2.0) * deviation - 1.0;
     k.max(0.0).floor() as usize
@@ -70,7 +71,8 @@ fn approximate_mann_whitney_critical_u(a: usize, b: usize, alpha: f64) -> usize 
 /// Returns the `p` quantile of the standard normal distribution, for `p` of at least 0.5. Uses
 /// bisection, since speed does not matter here.
 fn normal_quantile(p: f64) -> f64 {
-    let (mut low, mut high) = (0.0, 10.0);
+    let mut low = 0.0;
+    let mut high = 10.0;
     for _ in 0..60 {
         let middle = f64::midpoint(low, high);
         if normal_cdf(middle) < p { low = middle } else { high = middle }
@@ -138,10 +140,8 @@ mod tests {
         assert!((normal_quantile(0.975) - 1.959_964).abs() < 1e-5);
         assert!((normal_quantile(0.995) - 2.575_829).abs() < 1e-5);
         for alpha in [0.05, 0.01] {
-            let (exact, normal) = (
-                mann_whitney_critical_u(60, 60, alpha).unwrap(),
-                approximate_mann_whitney_critical_u(60, 60, alpha),
-            );
+            let exact = mann_whitney_critical_u(60, 60, alpha).unwrap();
+            let normal = approximate_mann_whitney_critical_u(60, 60, alpha);
             assert!(exact.abs_diff(normal) <= 4, "{exact} and {normal}");
         }
     }
@@ -189,7 +189,8 @@ mod tests {
             let trials = 4000;
             let missed = (0..trials).filter(|_| {
                 let mut side = || (0..count).map(|_| round()).collect::<Vec<_>>();
-                let (a, b) = (side(), side());
+                let a = side();
+                let b = side();
                 let (low, high) =
                     estimate_ratio(&a, &b, confidence).unwrap().confidence_interval.unwrap();
                 low > 1.0 || high < 1.0

@@ -78,7 +78,10 @@ fn open_perf_counter(kind: u32, config: u64) -> Option<File> {
             | PERF_ATTR_FLAG_EXCLUDE_HYPERVISOR,
         ..PerfEventAttr::default()
     };
-    let (this_process, any_cpu, no_group, close_on_exec) = (0, -1, -1, 8_u64);
+    let this_process = 0;
+    let any_cpu = -1;
+    let no_group = -1;
+    let close_on_exec = 8_u64;
     // SAFETY: `attributes` is a complete perf_event_attr of the size that it declares, and outlives
     // the call; the kernel only reads it. The other arguments are integers.
     let fd = unsafe {
@@ -106,7 +109,9 @@ fn read_perf_counter(mut counter: &File) -> Option<u64> {
         let bytes: [u8; 8] = bytes[at * 8..][..8].try_into().expect("eight bytes");
         u64::from_le_bytes(bytes)
     };
-    let (count, enabled, running) = (word(0), word(1), word(2));
+    let count = word(0);
+    let enabled = word(1);
+    let running = word(2);
     (running > 0).then(|| (u128::from(count) * u128::from(enabled) / u128::from(running)) as u64)
 }
 

@@ -279,7 +279,8 @@ impl ResourceUsage {
 
     /// Read and write requests that the device completed per second.
     pub(crate) fn device_operations_per_s(&self) -> Option<f64> {
-        let (device, wall) = (self.device?, self.wall_time.as_secs_f64());
+        let device = self.device?;
+        let wall = self.wall_time.as_secs_f64();
         (wall > 0.0).then_some((device.reads + device.writes) as f64 / wall)
     }
 

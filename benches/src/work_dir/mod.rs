@@ -313,8 +313,8 @@ enum WorkDirRetention {
 fn read_retention_from_marker_file(dir: &Path) -> Option<WorkDirRetention> {
     let path = dir.join(MARKER_FILE_NAME);
     fs::symlink_metadata(&path).ok().filter(fs::Metadata::is_file)?;
-    let (mut text, longest) =
-        (String::new(), MARKER_TEXT.len() + MARKER_LINE_FOR_TEMPORARY_FILES.len());
+    let mut text = String::new();
+    let longest = MARKER_TEXT.len() + MARKER_LINE_FOR_TEMPORARY_FILES.len();
     File::open(path).ok()?.take(longest as u64 + 1).read_to_string(&mut text).ok()?;
     match text.strip_prefix(MARKER_TEXT)? {
         "" => Some(WorkDirRetention::Kept),

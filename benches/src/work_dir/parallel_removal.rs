@@ -53,7 +53,8 @@ mod tests {
     #[test]
     fn remove_tree_deletes_everything_without_following_symlinks() {
         let work_dir = test_dir("removal");
-        let (ours, other) = (work_dir.path().join("round-0"), work_dir.path().join("other"));
+        let ours = work_dir.path().join("round-0");
+        let other = work_dir.path().join("other");
         for number in 0..50 {
             let dir = ours.join(format!("streams/{number}"));
             fs::create_dir_all(&dir).unwrap();

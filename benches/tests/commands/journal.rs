@@ -60,7 +60,8 @@ fn too_few_journal_wraparounds_cause_a_warning_in_run_and_compare() {
         ),
         0,
     );
-    let (mut off, on) = (read_json(&dir.join("off.json")), read_json(&dir.join("on.json")));
+    let mut off = read_json(&dir.join("off.json"));
+    let on = read_json(&dir.join("on.json"));
     assert!(
         has_warning(&on, "laps of the journal") && !has_warning(&off, "journal"),
         "{}",

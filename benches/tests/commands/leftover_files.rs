@@ -57,7 +57,8 @@ fn files_of_a_killed_run_with_the_keep_flag_are_reported_but_not_removed() {
 fn cleanup_spares_active_runs_symlinks_and_unrelated_files() {
     let dir = empty_test_dir("leftovers-others");
     let (run, name) = start_long_run(&dir, "");
-    let (work_dir, moved) = (dir.join(&name), dir.join("moved"));
+    let work_dir = dir.join(&name);
+    let moved = dir.join("moved");
     assert!(!run_bench(&dir, SMALL_CEILING_COMMAND, 0).contains(&name));
     drop(run);
 

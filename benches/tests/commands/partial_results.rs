@@ -44,7 +44,8 @@ fn compare_reports_noisy_runs_as_inconclusive_and_repeats_their_warnings() {
     let output = bench_command(&dir).args(words.split(' ')).arg("--json").output().unwrap();
     let result: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_matches_schema("compare", &result);
-    let (row, conditions) = (&result["rows"][0], &result["fail_if"]);
+    let row = &result["rows"][0];
+    let conditions = &result["fail_if"];
     assert!(row["verdict"] == "not known" && row["noisy"] == true, "{row}");
     assert!(
         conditions[0]["holds"] == false && conditions[0]["inconclusive"] == true,

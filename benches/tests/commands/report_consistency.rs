@@ -25,13 +25,15 @@ fn text_html_compare_and_json_show_the_same_values() {
         "run --total 1M --rounds 2 --batch-messages 9 --durable-samples 5 --json a --html page";
     let text = run_bench(&dir, flags, 0);
     let page = fs::read_to_string(dir.join("page")).unwrap().replace('\u{a0}', " ");
-    let (run, compared) = (read_json(&dir.join("a")), run_bench(&dir, "compare a a --verbose", 0));
+    let run = read_json(&dir.join("a"));
+    let compared = run_bench(&dir, "compare a a --verbose", 0);
     let briefly_compared = run_bench(&dir, "compare a a", 0);
     let cell = |title, column| {
         let cells = text_between(&text, title, "\n").split("  ").map(str::trim);
         cells.filter(|cell| !cell.is_empty()).nth(column).unwrap()
     };
-    let (append, durable) = ("append with the final sync", "single durable append, p50");
+    let append = "append with the final sync";
+    let durable = "single durable append, p50";
     for (key, shown) in [
         ("durable.latency_us.p50", cell(durable, 0)),
         ("durable.summary.raw.share", cell(durable, 2)),

@@ -6,7 +6,8 @@ use serde_json::Value;
 /// Every violation of `schema` in `value`, as `{context}{JSON pointer}: {reason}`.
 pub(crate) fn violations(schema: &Value, value: &Value, context: &str) -> Vec<String> {
     const SCHEMA_URL: &str = "file:///schema.json";
-    let (mut compiler, mut schemas) = (Compiler::new(), Schemas::new());
+    let mut compiler = Compiler::new();
+    let mut schemas = Schemas::new();
     compiler.add_resource(SCHEMA_URL, schema.clone()).unwrap();
     let index = compiler.compile(SCHEMA_URL, &mut schemas).unwrap();
     schemas.validate(value, index).err().map_or_else(Vec::new, |error| leaf_errors(&error, context))

@@ -15,7 +15,8 @@ fn scale_and_sweep_results_record_the_machine_and_their_warnings() {
         let flags = "--total 100K --rounds 1 --partitions 2 --batch-messages 10 --journal \
                      --journal-bytes 256KiB --ack written --json a --html page";
         let text = run_bench(&dir, &format!("run {preset} {flags}"), 0);
-        let (point, warning) = (&read_json(&dir.join("a"))[1], "No batch went through the journal");
+        let point = &read_json(&dir.join("a"))[1];
+        let warning = "No batch went through the journal";
         assert!(point["doubts"].to_string().contains(warning), "{point}");
         run_bench(&dir, "report a --html again", 0);
         let [page, again] = ["page", "again"].map(|it| fs::read_to_string(dir.join(it)).unwrap());
@@ -31,7 +32,8 @@ fn scale_and_sweep_results_record_the_machine_and_their_warnings() {
 #[test]
 fn report_reads_older_scale_and_sweep_results_but_refuses_any_other_json_array() {
     let dir = empty_test_dir("series-older");
-    let (speed, none) = (json!({"mb_per_s": 244.2}), json!({"mb_per_s": null}));
+    let speed = json!({"mb_per_s": 244.2});
+    let none = json!({"mb_per_s": null});
     let scale = json!({"shards": 1, "partitions": 4, "append": speed, "poll": none});
     let sweep = json!({"batch_messages": 10, "partitions": 2, "readers": 1, "append": speed});
     let warned = json!({"shards": 2, "append": speed, "doubts": ["a < b"]});

@@ -111,7 +111,8 @@ pub(crate) fn assert_copy_counting_works() {
         // replacement could affect both vectors alike and go unnoticed.
         assert!(moved.iter().zip(&expected).all(|(a, b)| a == b), "{from} to {to}, {len}");
     }
-    let (others, messages) = (vec![1; 4000], vec![PAYLOAD_FILL_BYTE; 4000]);
+    let others = vec![1; 4000];
+    let messages = vec![PAYLOAD_FILL_BYTE; 4000];
     let seen = |bytes: &Vec<u8>| count_copied_bytes(|| drop(std::hint::black_box(bytes.clone()))).1;
     assert_eq!((seen(&others), seen(&messages)), (0, 4000));
 }

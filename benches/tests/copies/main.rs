@@ -42,7 +42,8 @@ fn payloads_are_copied_in_memory_once_when_appended_and_never_when_polled() {
         (Ack::Written, "append, acknowledged when written"),
         (Ack::Durable, "append, acknowledged when durable"),
     ] {
-        let (sent, carried_before) = (batch_with_recognizable_payloads(1000, 1000), carried());
+        let sent = batch_with_recognizable_payloads(1000, 1000);
+        let carried_before = carried();
         let (bytes, copied) = interpose::count_copied_bytes(|| {
             let bytes = append_repeatedly(&client, &sent, ack);
             // An append that is acknowledged before it is written may be copied later, so flush
@@ -120,7 +121,8 @@ fn poll_newest(client: &Client) -> u64 {
 
 /// Polls the whole log from its first message. Returns the total bytes of the replies.
 fn poll_all(client: &Client) -> u64 {
-    let (mut offset, mut bytes) = (0, 0);
+    let mut offset = 0;
+    let mut bytes = 0;
     loop {
         let poll = Poll::offset(offset).max_bytes(2 << 20);
         let records = client.poll(PARTITION, poll).wait().unwrap();

@@ -379,10 +379,8 @@ impl Broker {
         {
             EventLogger::default().log_configured_password_ignored();
         }
-        let (generated_password, is_changed) = (
-            root_password.generated.filter(|_| !is_member),
-            root_password.replaced_stored_password,
-        );
+        let generated_password = root_password.generated.filter(|_| !is_member);
+        let is_changed = root_password.replaced_stored_password;
         let table = table.with_root_password(root_password.hash);
         let (users, users_writer) =
             UserStore::start(&config.data, table).map_err(StartError::Thread)?;
@@ -558,7 +556,8 @@ impl Broker {
     }
 
     fn listen_on(&mut self, shard: usize, socket: OwnedFd) -> Result<(), StartError> {
-        let (client, shared) = (self.engine.client(), Arc::clone(&self.shared));
+        let client = self.engine.client();
+        let shared = Arc::clone(&self.shared);
         let (stop, stopped) = oneshot::channel();
         self.listener_stop_senders.push(stop);
         let address = shared.listen_address;
@@ -599,7 +598,8 @@ mod tests {
         })
         .unwrap();
         let http = BrokerHttpClient(broker.metrics().unwrap());
-        let ((enter, entered), (release, released)) = (mpsc::channel(), mpsc::channel::<()>());
+        let (enter, entered) = mpsc::channel();
+        let (release, released) = mpsc::channel::<()>();
         let _stuck = broker.engine.run_on_shard(0, move |_| async move {
             enter.send(()).unwrap();
             released.recv().unwrap_err();

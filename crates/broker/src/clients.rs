@@ -67,7 +67,8 @@ const JOINED_GROUPS_MAX: usize = 256;
 
 impl Default for ClientRegistry {
     fn default() -> Self {
-        let (table, session_count) = (Mutex::default(), AtomicU64::new(0));
+        let table = Mutex::default();
+        let session_count = AtomicU64::new(0);
         ClientRegistry { created_at: Instant::now(), table, last_session_number: session_count }
     }
 }
@@ -323,7 +324,8 @@ mod tests {
     #[test]
     fn the_latest_login_of_a_client_fences_its_other_connections() {
         let clients = Arc::new(ClientRegistry::default());
-        let (one, other) = (register(&clients), register(&clients));
+        let one = register(&clients);
+        let other = register(&clients);
         let me = ClientId(7);
         assert_eq!(one.log_in(me, 0), 1);
         assert!(!one.is_fenced());
@@ -344,7 +346,8 @@ mod tests {
     #[test]
     fn a_silent_group_members_timeout_is_reported_only_on_its_next_request() {
         let clients = Arc::new(ClientRegistry::default());
-        let (member, other) = (register(&clients), register(&clients));
+        let member = register(&clients);
+        let other = register(&clients);
         member.log_in(ClientId(1), 0);
         other.log_in(ClientId(2), 0);
         let is_member = |client| client == ClientId(1);
@@ -365,7 +368,8 @@ mod tests {
     #[test]
     fn silence_on_a_superseded_connection_does_not_expire_the_client() {
         let clients = Arc::new(ClientRegistry::default());
-        let (old, new) = (register(&clients), register(&clients));
+        let old = register(&clients);
+        let new = register(&clients);
         old.log_in(ClientId(1), 0);
         new.log_in(ClientId(1), 0);
         let late = clients.elapsed_secs() + GROUP_MEMBER_TIMEOUT_SECS + 2;
@@ -379,7 +383,8 @@ mod tests {
     fn a_logout_does_not_end_the_group_membership_of_a_concurrent_login_of_the_same_client() {
         for _ in 0..2000 {
             let clients = Arc::new(ClientRegistry::default());
-            let (old, new) = (register(&clients), register(&clients));
+            let old = register(&clients);
+            let new = register(&clients);
             let me = ClientId(1);
             old.log_in(me, 0);
             let is_member = AtomicBool::new(true);
@@ -397,7 +402,8 @@ mod tests {
     #[test]
     fn a_closed_connection_is_no_longer_listed() {
         let clients = Arc::new(ClientRegistry::default());
-        let (one, other) = (register(&clients), register(&clients));
+        let one = register(&clients);
+        let other = register(&clients);
         other.log_in(ClientId(3), 5);
         let listed: Vec<_> =
             clients.list_connections().iter().map(|(c, _)| (c.id, c.user_id)).collect();

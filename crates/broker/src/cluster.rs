@@ -197,7 +197,8 @@ impl UnstartedNode {
         tls: Option<Arc<Certificate>>,
         users: Arc<dyn Record>,
     ) -> Result<Node, ClusterError> {
-        let (UnstartedNode { listener, mut credentials }, cluster) = (self, &config.cluster);
+        let UnstartedNode { listener, mut credentials } = self;
+        let cluster = &config.cluster;
         if let Some(certificate) = tls {
             credentials = credentials.with_certificate(move || certificate.config());
         }

@@ -45,8 +45,8 @@ fn is_data_directory(dir: &Path) -> bool {
 
 /// The nearest data directory below `root`. Unreadable directories are skipped.
 fn find_nested_data_directory(root: &Path) -> Option<PathBuf> {
-    let (mut queue, mut entries_left) =
-        (VecDeque::from([(root.to_owned(), 1)]), SEARCHED_ENTRIES_MAX);
+    let mut queue = VecDeque::from([(root.to_owned(), 1)]);
+    let mut entries_left = SEARCHED_ENTRIES_MAX;
     while let Some((dir, depth)) = queue.pop_front() {
         for entry in fs::read_dir(dir).into_iter().flatten().map_while(Result::ok) {
             entries_left = entries_left.checked_sub(1)?;

@@ -13,7 +13,8 @@ pub(crate) fn run_as_owner<T: Send>(
     file: &Metadata,
     work: impl FnOnce() -> T + Send,
 ) -> io::Result<T> {
-    let (user, group) = (Uid::from_raw(file.uid()), Gid::from_raw(file.gid()));
+    let user = Uid::from_raw(file.uid());
+    let group = Gid::from_raw(file.gid());
     if geteuid() == user {
         return Ok(work());
     }

@@ -103,7 +103,8 @@ fn run_rebuild_catalog(data: &Path, config: TopicConfig) -> Result<(), Box<dyn s
     }
     let rebuilt = with_progress("rebuild-catalog", || rebuild_catalog(data, config))?;
     for AdoptedTopic { stream, topic, missing, .. } in &rebuilt.topics {
-        let (path, count) = (names::topic_dir(stream.id, topic.id), topic.partitions.len());
+        let path = names::topic_dir(stream.id, topic.id);
+        let count = topic.partitions.len();
         println!(
             "{path}: stream {:?}, topic {:?}, partitions: {count}, missing: {missing}",
             stream.name, topic.name
@@ -233,7 +234,8 @@ fn run_tier_hand_over(settings: &Settings) -> Result<(), Box<dyn std::error::Err
     let report = |now: HandOverProgress| {
         let HandOverProgress { verified, partitions, uploaded_bytes, downloaded_bytes, .. } = now;
         if progress::is_shown() {
-            let (up, down) = (HumanBytes(uploaded_bytes), HumanBytes(downloaded_bytes));
+            let up = HumanBytes(uploaded_bytes);
+            let down = HumanBytes(downloaded_bytes);
             progress::report(Status {
                 amount: Amount::Items {
                     done: verified,

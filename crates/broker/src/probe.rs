@@ -107,7 +107,8 @@ mod tests {
 
     #[test]
     fn decoding_random_frames_never_panics() {
-        let (mut rng, mut found) = (Rng::with_seed(1), 0);
+        let mut rng = Rng::with_seed(1);
+        let mut found = 0;
         for _ in 0..100_000 {
             let body = random_body(&mut rng);
             let mut frame = [0; HEADER_LEN].to_vec();
@@ -131,8 +132,10 @@ mod tests {
             |id| [&[1, id, 0, 0, 0][..], &[1; 6], &[1, 7, 0, 0, 0], &[1; 4], &[0]].concat();
         let block = [&[1; 10][..], &stream(1), &stream(2), &[0]].concat();
         let permissions = [&[1, block.len() as u8, 0, 0, 0][..], &block].concat();
-        let (create, update) = (&b"\x03bob\x03abc\x01"[..], &b"\x02\x03bob"[..]);
-        let (mut rng, mut accepted) = (Rng::with_seed(2), 0);
+        let create = &b"\x03bob\x03abc\x01"[..];
+        let update = &b"\x02\x03bob"[..];
+        let mut rng = Rng::with_seed(2);
+        let mut accepted = 0;
         for _ in 0..100_000 {
             let mut body = [if rng.bool() { create } else { update }, &permissions].concat();
             for _ in 0..rng.usize(1..4) {

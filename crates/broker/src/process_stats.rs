@@ -107,7 +107,8 @@ fn machine_cpu_percent() -> f32 {
         .skip(1)
         .filter_map(|ticks| ticks.parse().ok())
         .collect();
-    let (all, idle) = (times.iter().sum::<u64>(), times.get(3).copied().unwrap_or(0));
+    let all = times.iter().sum::<u64>();
+    let idle = times.get(3).copied().unwrap_or(0);
     if all == 0 { 0.0 } else { 100.0 * (all - idle) as f32 / all as f32 }
 }
 

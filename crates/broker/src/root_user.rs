@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn generated_passwords_differ_and_are_hidden_from_debug_output() {
-        let (one, other) = (RootPassword::generated().unwrap(), RootPassword::generated().unwrap());
+        let one = RootPassword::generated().unwrap();
+        let other = RootPassword::generated().unwrap();
         assert_ne!(one.reveal(), other.reveal());
         assert_eq!(one.reveal().len(), 32);
         assert!(!format!("{one:?}").contains(one.reveal()));

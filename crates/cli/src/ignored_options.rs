@@ -34,7 +34,8 @@ pub struct GivenOptions<'a> {
 impl<'a> GivenOptions<'a> {
     /// Finds the innermost command in `matches`, which `program` has parsed.
     pub fn new(program: &'a Command, mut matches: &'a ArgMatches) -> GivenOptions<'a> {
-        let (mut command, mut words) = (program, Vec::new());
+        let mut command = program;
+        let mut words = Vec::new();
         while let Some((word, inner)) = matches.subcommand() {
             command = command.find_subcommand(word).expect("the program has parsed this command");
             matches = inner;

@@ -304,12 +304,14 @@ impl Line {
     }
 
     fn bytes_per_second(&self) -> Option<f64> {
-        let (&(from, before), &(to, after)) = (self.samples.front()?, self.samples.back()?);
+        let &(from, before) = self.samples.front()?;
+        let &(to, after) = self.samples.back()?;
         (to > from).then(|| (after - before) as f64 / (to - from).as_secs_f64())
     }
 
     fn text(&self, now: Instant) -> String {
-        let (mut text, mut left) = (format!("{}: ", self.command), None);
+        let mut text = format!("{}: ", self.command);
+        let mut left = None;
         // Writing to a string does not fail.
         match self.status.amount {
             Amount::Unknown => {}
@@ -361,7 +363,8 @@ mod tests {
     /// Returns the text after each amount was reported at its second.
     fn text_after(reports: &[(u64, Amount)]) -> String {
         let started = Instant::now();
-        let (mut line, mut now) = (Line::new("scrub", started), started);
+        let mut line = Line::new("scrub", started);
+        let mut now = started;
         for &(second, amount) in reports {
             now = started + Duration::from_secs(second);
             line.set_status(amount.into(), now);

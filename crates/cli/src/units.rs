@@ -27,7 +27,9 @@ impl fmt::Display for HumanDuration {
 /// Formats `count` in the smallest unit in which it is less than one of the next unit, after
 /// rounding. Each of the `larger` units is a multiple of the one before it.
 fn in_suitable_unit(count: u64, base_unit: &str, larger: &[(u32, &str)]) -> String {
-    let (mut value, mut number, mut unit) = (count as f64, count.to_string(), base_unit);
+    let mut value = count as f64;
+    let mut number = count.to_string();
+    let mut unit = base_unit;
     for &(factor, name) in larger {
         if number.parse().is_ok_and(|shown: f64| shown < factor.into()) {
             break;

@@ -25,7 +25,8 @@ pub(crate) type AddressesByNode = BTreeMap<u64, Addresses>;
 pub(crate) async fn probe_for_moved_members(node: &RunningNode) {
     loop {
         tokio::time::sleep(MEMBER_PROBE_INTERVAL).await;
-        let (status, responding) = (node.shared.status(), reachable_addresses(node));
+        let status = node.shared.status();
+        let responding = reachable_addresses(node);
         let recorded = status.members.iter().map(|member| member.addresses.peer.clone());
         let vacant: Vec<_> = recorded.filter(|address| !responding.contains(address)).collect();
         node.store.peers.try_rediscover_unreachable_peers(&vacant).await;
@@ -44,7 +45,8 @@ pub(crate) async fn probe_for_moved_member_at(node: &RunningNode, address: &Stri
     if is_found || node.shared.status().leader().is_none() {
         let mut addresses = reachable_addresses(node);
         addresses.push(address.clone());
-        let (credentials, id) = (&node.shared.options.credentials, node.shared.status().id);
+        let credentials = &node.shared.options.credentials;
+        let id = node.shared.status().id;
         let hint = Request::Locate(addresses.clone());
         join_all(addresses[1..].iter().map(|to| request(credentials, id, to, &hint, IO_TIMEOUT)))
             .await;
@@ -89,11 +91,13 @@ pub(crate) fn addresses_in_membership(node: &RunningNode) -> AddressesByNode {
 }
 
 fn current_addresses(node: &RunningNode, recorded: &AddressesByNode) -> AddressesByNode {
-    let (id, mut own) = (node.shared.status().id, node.shared.options.addresses.clone());
+    let id = node.shared.status().id;
+    let mut own = node.shared.options.addresses.clone();
     let observed = recorded
         .iter()
         .filter_map(|(id, it)| Some((*id, node.store.peers.observed_addresses(*id, it)?)));
-    let (observed, mut members) = (observed.collect::<AddressesByNode>(), recorded.clone());
+    let observed = observed.collect::<AddressesByNode>();
+    let mut members = recorded.clone();
     let Some(before) = recorded.get(&id) else { return members };
     // Keep this node's recorded address unless there is evidence that the node has moved. The
     // recorded address may be an alias of the advertised one.

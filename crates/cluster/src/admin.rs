@@ -36,7 +36,8 @@ pub(crate) async fn handle_command(
     if let (Action::Add(address), Some(node)) = (&action, shared.running_node()) {
         address_changes::probe_for_moved_member_at(&node, address).await;
     }
-    let (status, node) = (shared.status(), shared.running_node());
+    let status = shared.status();
+    let node = shared.running_node();
     let leader = status.leader().filter(|leader| leader.id != status.id);
     let blocked = || {
         Ok(AdminAttemptOutcome::Blocked(
@@ -360,7 +361,8 @@ async fn invite_node_to_join(
     peer: String,
 ) -> io::Result<(u64, Addresses)> {
     let join = Request::Join { cluster: node.store.state().hard_state.cluster.unwrap_or_default() };
-    let (credentials, level) = (&node.shared.options.credentials, node.store.state().level as u32);
+    let credentials = &node.shared.options.credentials;
+    let level = node.store.state().level as u32;
     let joined = async {
         if query_feature_levels(credentials, &peer).await?.supported < level {
             let why = format!("its release is too old for a cluster of level {level}");

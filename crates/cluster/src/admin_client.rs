@@ -34,8 +34,11 @@ pub fn administer(
     let failed = |address: &str, why: String| CommandError { address: address.to_owned(), why };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| failed(node, error.to_string()))?;
-    let (mut address, mut since, mut last) = (node.to_owned(), Instant::now(), String::new());
-    let (mut is_repeated, mut was_reached) = (false, false);
+    let mut address = node.to_owned();
+    let mut since = Instant::now();
+    let mut last = String::new();
+    let mut is_repeated = false;
+    let mut was_reached = false;
     loop {
         let sent = Request::Admin { action: action.clone(), is_repeated };
         // `Init` reads every partition, so it gets a longer timeout.

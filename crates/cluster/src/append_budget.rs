@@ -35,8 +35,8 @@ impl AppendBudget {
         len: usize,
         append: impl Future<Output = T>,
     ) -> Option<T> {
-        let (len, bytes) =
-            (len.min(IN_FLIGHT_BYTES_MAX) as u32, || Arc::clone(&self.available_bytes));
+        let len = len.min(IN_FLIGHT_BYTES_MAX) as u32;
+        let bytes = || Arc::clone(&self.available_bytes);
         let permit = match bytes().try_acquire_many_owned(len) {
             Ok(permit) => permit,
             Err(_) => self
@@ -69,8 +69,8 @@ mod tests {
 
     #[tokio::test]
     async fn unpolled_appends_lose_their_reservation_and_can_still_complete() {
-        let (budget, (reply, response)) =
-            (AppendBudget::new(Handle::current()), oneshot::channel());
+        let budget = AppendBudget::new(Handle::current());
+        let (reply, response) = oneshot::channel();
         let mut in_flight = pin!(budget.run_with_reservation(IN_FLIGHT_BYTES_MAX, response));
         let mut waiting = pin!(budget.run_with_reservation(IN_FLIGHT_BYTES_MAX, ready(2)));
         assert_eq!(in_flight.as_mut().now_or_never(), None);

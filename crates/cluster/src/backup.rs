@@ -39,7 +39,8 @@ pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster
 }
 
 fn wait_and_check_caught_up(cluster: &Cluster) -> bool {
-    let (began, mut goal) = (Instant::now(), None);
+    let began = Instant::now();
+    let mut goal = None;
     while began.elapsed() < CATCH_UP_TIMEOUT {
         if let Some(node) = cluster.0.running_node() {
             goal = goal.or_else(|| commit_index(&node));
@@ -57,7 +58,8 @@ fn wait_and_check_caught_up(cluster: &Cluster) -> bool {
 /// Returns the cluster's commit index. It is known only while a leader is reachable, and after that
 /// leader has committed an entry of its own term.
 fn commit_index(node: &RunningNode) -> Option<u64> {
-    let (status, metrics) = (node.shared.status(), node.raft.metrics());
+    let status = node.shared.status();
+    let metrics = node.raft.metrics();
     let has_leader = match status.role {
         Role::None => false,
         Role::Leader => node.shared.is_serving_as_leader(),

@@ -29,7 +29,8 @@ const OFFSETS_PER_ENTRY: usize = 1 << 16;
 
 /// Synchronises the offsets until the engine fails. It also marks a new leader as ready to serve.
 pub(crate) async fn keep_offsets_in_sync(node: &RunningNode) -> io::Result<()> {
-    let (mut proposed_at, mut settled_at) = (Instant::now(), Instant::now());
+    let mut proposed_at = Instant::now();
+    let mut settled_at = Instant::now();
     loop {
         let is_due =
             tokio::time::timeout(CHECK_INTERVAL, node.shared.replicate_offsets_now.notified())

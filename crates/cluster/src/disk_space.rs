@@ -204,7 +204,8 @@ impl DiskMonitor {
     /// Creates the monitor for the data directory `data`. The file system of the engine's journals
     /// is not measured, because journals do not grow.
     pub(crate) fn new(data: &Path) -> DiskMonitor {
-        let (dir, data) = (data.join(crate::DIRECTORY), data.to_owned());
+        let dir = data.join(crate::DIRECTORY);
+        let data = data.to_owned();
         let volumes = Volumes::new(vec![data.clone(), dir.join(WAL_DIRECTORY)], vec![data, dir]);
         DiskMonitor { volumes, ballast_files: HashMap::new() }
     }
@@ -216,8 +217,8 @@ impl DiskMonitor {
     ) -> io::Result<DiskMonitor> {
         let completed = space.completed_append_bytes();
         let measure = move || {
-            let (volumes, mut held) =
-                (self.volumes.measure(), std::mem::take(&mut self.ballast_files));
+            let volumes = self.volumes.measure();
+            let mut held = std::mem::take(&mut self.ballast_files);
             for volume @ Volume { path, free_bytes, .. } in &volumes {
                 let quarter = bytes_to_keep_free(volume) / 4;
                 let new = || allocate_ballast(path, BALLAST_BYTES_MAX.min(quarter)).ok();

@@ -69,13 +69,14 @@ impl PeerRepairSource {
         &self,
         work: impl FnOnce(Arc<RunningNode>, PartitionIncarnation) -> F + Send + 'static,
     ) -> Pin<Box<dyn Future<Output = Result<T, SourceError>>>> {
-        let (node, incarnation) =
-            (self.shared.upgrade().and_then(|it| it.running_node()), self.incarnation);
+        let node = self.shared.upgrade().and_then(|it| it.running_node());
+        let incarnation = self.incarnation;
         Box::pin(async move {
             let paused = || SourceError::Unavailable("this node is not replicating".to_owned());
             let node = node.ok_or_else(paused)?;
             // Dropping the `JoinSet` cancels a read that the engine has abandoned.
-            let (mut task, runtime) = (JoinSet::new(), node.runtime.clone());
+            let mut task = JoinSet::new();
+            let runtime = node.runtime.clone();
             let work = async move {
                 let partition =
                     node.store.partitions().into_iter().find(|it| it.incarnation() == incarnation);
@@ -110,7 +111,8 @@ async fn fetch_committed_batches(
     partition: PartitionIncarnation,
     offset: u64,
 ) -> Result<Bytes, SourceError> {
-    let (store, began) = (&node.store, Instant::now());
+    let store = &node.store;
+    let began = Instant::now();
     // Only batches below this offset are fetched. Above it, the peers may have committed batches
     // that differ from the batches in this node's log.
     let committed = store.with_partition_state(partition, |progress| progress.committed_end_offset);
@@ -143,8 +145,9 @@ pub(crate) async fn replicate_accepted_data_loss(
     id: PartitionId,
     offsets: Range<u64>,
 ) -> io::Result<()> {
-    let (store, status, log) =
-        (&node.store, node.shared.status(), node.store.engine_client.log(id));
+    let store = &node.store;
+    let status = node.shared.status();
+    let log = node.store.engine_client.log(id);
     let Some(incarnation) = store.catalog.incarnation(id) else { return Ok(()) };
     let mut gaps = retry(|| log.accepted_losses()).await.map_err(io::Error::other)?;
     gaps.retain(|gap| gap.start < offsets.end && offsets.start < gap.end);

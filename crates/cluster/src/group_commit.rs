@@ -77,7 +77,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_group_commit_waits_for_every_producer_but_never_delays_an_urgent_request() {
-        let ((sender, mut queue), mut commit) = (channel(8), GroupCommit::default());
+        let (sender, mut queue) = channel(8);
+        let mut commit = GroupCommit::default();
         for round in [&[1, 2, 3][..], &[4, 0], &[0]] {
             let mut next =
                 pin!(commit.collect_next_group(&mut queue, || 3, |request| *request > 0));
@@ -92,8 +93,9 @@ mod tests {
     #[tokio::test]
     async fn group_commit_backs_off_from_waiting_for_producers_that_have_stopped_sending() {
         for (producers, most) in [(1, 0), (2, 10), (AWAITED_PRODUCERS_MAX + 1, 0)] {
-            let ((sender, mut queue), mut commit, mut waits) =
-                (channel(8), GroupCommit::default(), 0);
+            let (sender, mut queue) = channel(8);
+            let mut commit = GroupCommit::default();
+            let mut waits = 0;
             for request in 0..2_000 {
                 // Renews tokio's cooperative budget. Exhausting it would look like a wait.
                 tokio::task::yield_now().await;

@@ -136,8 +136,8 @@ impl Cluster {
         partition: PartitionId,
         consumer: ConsumerKey,
     ) -> Result<(), WriteError> {
-        let ((done, replicated), mut abandoned) =
-            (oneshot::channel(), self.0.abandon_writes_signal.subscribe());
+        let (done, replicated) = oneshot::channel();
+        let mut abandoned = self.0.abandon_writes_signal.subscribe();
         self.record_offset_change(partition, consumer, Some(done));
         self.0.replicate_offsets_now.notify_one();
         tokio::select! {
@@ -189,8 +189,8 @@ impl Cluster {
     ) -> Result<(), WriteError> {
         let node =
             self.0.running_node().filter(|_| self.serves()).ok_or(WriteError::NotAccepted)?;
-        let (target, runtime) =
-            (PartitionIncarnation::new(partition, incarnation), node.runtime.clone());
+        let target = PartitionIncarnation::new(partition, incarnation);
+        let runtime = node.runtime.clone();
         let task = runtime
             .spawn(boxed(async move { retention::delete_segments(&node, target, count).await }));
         task.await.unwrap_or(Err(WriteError::Unknown))

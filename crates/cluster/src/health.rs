@@ -122,7 +122,8 @@ pub(crate) struct HealthTracker {
 impl HealthTracker {
     pub(crate) fn decide(&mut self, view: &NodeView, now: Instant) -> HealthDecision {
         let Status { role, applied, lag, .. } = view.status;
-        let (committed, leads) = (applied + lag, role == Role::Leader);
+        let committed = applied + lag;
+        let leads = role == Role::Leader;
         let last = view.voted_for.and_then(|leader| view.peer_reports.get(&leader.node_id)?.last);
         // Decide when a node that may have lost entries has all of them again. The node still has
         // its vote, so it knows the latest leader from which it can have accepted entries. That
@@ -238,7 +239,8 @@ impl NodeView {
         if self.is_removed() {
             return Some(REMOVED_MESSAGE.to_owned());
         }
-        let (missing, has_leader) = (self.missing_messages, self.status.leader().is_some());
+        let missing = self.missing_messages;
+        let has_leader = self.status.leader().is_some();
         let has_quorum =
             if self.status.role == Role::Leader { self.is_serving } else { has_leader };
         let exclusion = match (self.status.role, has_quorum) {
@@ -325,7 +327,8 @@ impl NodeView {
         needed: fn(Duration) -> ElectionTimeout,
     ) -> Option<String> {
         let needed = Some(needed(time).0).filter(|it| *it > self.election_timeout)?;
-        let (millis, seconds) = (time.as_millis(), needed.as_secs() + 1);
+        let millis = time.as_millis();
+        let seconds = needed.as_secs() + 1;
         Some(format!(
             "{what} takes {millis} ms; set cluster_election_timeout to {seconds}s on every node"
         ))

@@ -36,9 +36,13 @@ type Metrics = RaftMetrics<Types>;
 /// Checks the node's state and acts on it, periodically. Runs until openraft stops or the leader
 /// must step down.
 pub(crate) async fn monitor_node(node: &RunningNode) -> io::Result<()> {
-    let (shared, began) = (&node.shared, Instant::now());
-    let (mut health, mut warned) = (HealthTracker::default(), LoggedWarnings::default());
-    let (mut last_served_at, mut clearing_suspect, mut is_stuck) = (began, None, false);
+    let shared = &node.shared;
+    let began = Instant::now();
+    let mut health = HealthTracker::default();
+    let mut warned = LoggedWarnings::default();
+    let mut last_served_at = began;
+    let mut clearing_suspect = None;
+    let mut is_stuck = false;
     let mut checkpoints = CheckpointScheduler {
         last_requested_at: began,
         last_checkpoint_index: None,
@@ -197,8 +201,9 @@ struct LoggedWarnings {
 
 impl LoggedWarnings {
     fn log_new_warnings(&mut self, view: &NodeView) {
-        let (reason_not_to_lead, is_full, slow) =
-            (view.reason_not_to_lead(), view.majority_lacks_disk_space, view.slow_network_advice());
+        let reason_not_to_lead = view.reason_not_to_lead();
+        let is_full = view.majority_lacks_disk_space;
+        let slow = view.slow_network_advice();
         if std::mem::replace(&mut self.reason_not_to_lead, reason_not_to_lead) != reason_not_to_lead
         {
             reason_not_to_lead.into_iter().for_each(events::log_node_unfit_to_lead);
@@ -209,7 +214,8 @@ impl LoggedWarnings {
         if !std::mem::replace(&mut self.is_network_slow, slow.is_some()) {
             slow.as_deref().into_iter().for_each(events::log_network_slow);
         }
-        let (Status { level, members, .. }, highest) = (&view.status, FeatureLevel::HIGHEST as u32);
+        let Status { level, members, .. } = &view.status;
+        let highest = FeatureLevel::HIGHEST as u32;
         let supporting =
             1 + view.peer_reports.values().filter(|it| it.supported_level >= highest).count();
         let can_upgrade = *level < highest && view.is_serving && supporting == members.len();
@@ -221,8 +227,9 @@ impl LoggedWarnings {
 
 /// Updates the peers' addresses and the bounds on this node's clock.
 fn update_peers_and_clock_bounds(node: &RunningNode, metrics: &Metrics) {
-    let (peers, members, mut state) =
-        (&node.store.peers, &metrics.membership_config, node.store.state());
+    let peers = &node.store.peers;
+    let members = &metrics.membership_config;
+    let mut state = node.store.state();
     let addresses = members.nodes().map(|(id, addresses)| (*id, &addresses.peer)).collect();
     peers.set_members((state.hard_state.cluster.unwrap_or_default(), metrics.id), &addresses);
     let clocks = members.voter_ids().filter_map(|id| peers.estimated_clock_range_us(id)).collect();
@@ -344,10 +351,11 @@ fn build_status(node: &RunningNode, metrics: &Metrics) -> Status {
 }
 
 fn collect_node_view(node: &RunningNode, metrics: &Metrics, is_majority_full: bool) -> NodeView {
-    let (status, is_receiving_snapshot) =
-        (build_status(node, metrics), node.store.is_receiving_snapshot());
+    let status = build_status(node, metrics);
+    let is_receiving_snapshot = node.store.is_receiving_snapshot();
     let apply_steps = node.store.apply_progress_counter();
-    let (state, own_us) = (node.store.state(), now_us());
+    let state = node.store.state();
+    let own_us = now_us();
     let uncommitted =
         state.entries_by_index.range(status.applied + status.lag + 1..).map(|it| &it.1.entry);
     let has_send = || uncommitted.clone().any(|it| batch_of(it).is_some());
@@ -386,7 +394,8 @@ fn collect_node_view(node: &RunningNode, metrics: &Metrics, is_majority_full: bo
 }
 
 fn publish_status(node: &RunningNode, status: Status) {
-    let (before, events) = (node.shared.status(), &node.shared.events);
+    let before = node.shared.status();
+    let events = &node.shared.events;
     if status.role != before.role || (status.role == Role::Leader && status.term != before.term) {
         events.log_role_changed(status.id, status.role, status.term);
     }

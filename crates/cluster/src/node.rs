@@ -85,8 +85,8 @@ impl Node {
         // which may contain credentials.
         durable::create_dir(&dir, 0o700)?;
         let wal = open_wal(&dir, &options)?;
-        let ((propose, proposals), (requested_state, state_receiver)) =
-            (mpsc::channel(QUEUED_CATALOG_PROPOSALS_MAX), watch::channel(RequestedState::Run));
+        let (propose, proposals) = mpsc::channel(QUEUED_CATALOG_PROPOSALS_MAX);
+        let (requested_state, state_receiver) = watch::channel(RequestedState::Run);
         let shared = Arc::new(SharedNodeState::new(options, client, propose));
         if !canary::is_enabled("local-retention") {
             shared
@@ -150,7 +150,8 @@ impl Drop for Node {
 
 impl NodeThread {
     fn run_until_stopped(mut self, wal: Engine) {
-        let (mut wal, mut pause) = (Some(wal), RESTART_DELAY_MIN);
+        let mut wal = Some(wal);
+        let mut pause = RESTART_DELAY_MIN;
         while *self.requested_state.borrow() != RequestedState::Stop {
             let began = Instant::now();
             let ended = catch_unwind(AssertUnwindSafe(|| self.recover_and_run(wal.take())));
@@ -224,7 +225,8 @@ impl NodeThread {
         self.run_while_accepting_peers(async |this| {
             let shared = Arc::clone(&this.shared);
             let peers = Peers::new(shared.options.credentials.clone(), shared.election_timeout());
-            let (client, record) = (shared.engine_client.clone(), Arc::clone(&this.embedder_state));
+            let client = shared.engine_client.clone();
+            let record = Arc::clone(&this.embedder_state);
             let store =
                 Store::open(client, wal.client(), &dir, record, peers, is_force_init).await?;
             if is_force_init && store.is_receiving_snapshot() && !store.may_have_lost_entries() {
@@ -274,7 +276,8 @@ pub(crate) async fn start_raft(
     shared: Arc<SharedNodeState>,
     store: Store,
 ) -> io::Result<RunningNode> {
-    let (id, config) = (store.cluster_and_node_id().1, shared.election_timeout().raft_config()?);
+    let id = store.cluster_and_node_id().1;
+    let config = shared.election_timeout().raft_config()?;
     let network = PeerClientFactory { shared: Arc::clone(&shared), store: store.clone() };
     let raft = Raft::new(id, config, network, store.clone(), store.clone()).await;
     Ok(RunningNode::new(shared, raft.map_err(io::Error::other)?, store))
@@ -283,7 +286,8 @@ pub(crate) async fn start_raft(
 /// Plans and proposes changes of the catalog, one at a time.
 async fn propose_catalog_changes(node: &RunningNode, proposals: &mut mpsc::Receiver<Proposal>) {
     while let Some(proposal) = proposals.recv().await {
-        let (shared, _planning) = (&node.shared, node.catalog_and_deletion_lock.lock().await);
+        let shared = &node.shared;
+        let _planning = node.catalog_and_deletion_lock.lock().await;
         if !shared.is_serving_as_leader() {
             proposal.refuse(ChangeError::Busy);
             continue;

@@ -20,11 +20,12 @@ const MISSING_MESSAGE_COUNT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns this node's report for a peer that has applied the entries below `applied`.
 pub(crate) fn build_own_report(node: &RunningNode, applied: u64) -> QueryResponse {
-    let (is_receiving, capacity) =
-        (node.store.is_receiving_snapshot(), node.shared.disk_space.remaining());
+    let is_receiving = node.store.is_receiving_snapshot();
+    let capacity = node.shared.disk_space.remaining();
     let steps = node.store.apply_progress_counter();
-    let (leader, status, state) =
-        (node.leader_id_if_leading(), node.shared.status(), node.store.state());
+    let leader = node.leader_id_if_leading();
+    let status = node.shared.status();
+    let state = node.store.state();
     let report = NodeReport {
         supported_level: FeatureLevel::HIGHEST as u32,
         clock_us: now_us(),
@@ -62,7 +63,8 @@ pub(crate) async fn poll_peer_reports(node: &RunningNode) {
     loop {
         requests.retain(|_, task| !task.is_finished());
         for id in node.store.peers.ids() {
-            let (store, applied) = (node.store.clone(), node.store.state().next_to_apply());
+            let store = node.store.clone();
+            let applied = node.store.state().next_to_apply();
             let completed = node.shared.disk_space.completed_append_bytes();
             requests.entry(id).or_insert_with(|| {
                 spawn(async move {

@@ -84,7 +84,8 @@ pub fn expect_empty_partition(data: &Path, incarnation: u64) -> io::Result<()> {
 /// Requests the leader's catalog at every member's recorded address. That includes the address
 /// recorded for this node, because the leader may have moved to it.
 async fn fetch_catalog(options: &Options, history: &StoredClusterMetadata) -> io::Result<Vec<u8>> {
-    let (began, wanted) = (Instant::now(), Request::Catalog { cluster: history.cluster_id });
+    let began = Instant::now();
+    let wanted = Request::Catalog { cluster: history.cluster_id };
     let request_catalog = async |address| match boxed(request(
         &options.credentials,
         history.node_id,

@@ -27,7 +27,8 @@ pub(crate) async fn propose_due_deletions(node: &RunningNode) {
     loop {
         signal.notified().await;
         tokio::time::sleep(COALESCE_DELAY).await;
-        let (due, mut partitions) = (std::mem::take(&mut *lock(due)), node.store.partitions());
+        let due = std::mem::take(&mut *lock(due));
+        let mut partitions = node.store.partitions();
         partitions.retain(|partition| due.contains(&partition.incarnation()));
         // If the voters agree on no time, nothing expires by age, but size limits still apply.
         let deletion = Deletion::Retention { now_us: majority_clock_time_us(node).unwrap_or(0) };
@@ -64,8 +65,8 @@ pub(crate) async fn delete_segments(
 ) -> Result<(), WriteError> {
     for _ in 0..DELETE_ATTEMPTS {
         let planning = node.catalog_and_deletion_lock.lock().await;
-        let (planned_at, client) =
-            (node.store.state().next_to_apply(), node.store.engine_client.pinned());
+        let planned_at = node.store.state().next_to_apply();
+        let client = node.store.engine_client.pinned();
         let Some(plan) = plan_deletion(node, partition, Deletion::Oldest(count)).await? else {
             return Ok(());
         };
@@ -95,7 +96,8 @@ async fn plan_deletion(
 /// Returns the time that the clocks of a majority have reached. Nodes that support only feature
 /// level 1 report no clock.
 fn majority_clock_time_us(node: &RunningNode) -> Option<u64> {
-    let (status, peers) = (node.shared.status(), &node.store.peers);
+    let status = node.shared.status();
+    let peers = &node.store.peers;
     let clocks = status.voters().filter_map(|voter| match voter.id == status.id {
         true => Some(now_us()),
         false => peers

@@ -46,7 +46,8 @@ pub(crate) async fn accept_connections(listener: TcpListener, shared: Arc<Shared
             oldest.abort();
             let _ = oldest.await;
         }
-        let (shared, connections) = (Arc::clone(&shared), Arc::clone(&connections));
+        let shared = Arc::clone(&shared);
+        let connections = Arc::clone(&connections);
         handshakes.push_back(spawn(async move {
             let accepted = shared.options.credentials.accept(socket).await;
             match (accepted, connections.try_acquire_owned()) {

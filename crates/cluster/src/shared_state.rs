@@ -176,7 +176,8 @@ impl RunningNode {
     pub(crate) fn new(shared: Arc<SharedNodeState>, raft: Raft, store: Store) -> RunningNode {
         let (ready_term, resigned_term, restart, join_lock, planning_lock, is_fit_to_lead) =
             Default::default();
-        let (runtime, started_at) = (tokio::runtime::Handle::current(), Instant::now());
+        let runtime = tokio::runtime::Handle::current();
+        let started_at = Instant::now();
         let (writes, queue) = mpsc::channel(4096);
         runtime.spawn(boxed(submit_writes(raft.clone(), queue, writes.downgrade())));
         RunningNode {

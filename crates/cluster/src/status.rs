@@ -120,7 +120,8 @@ impl fmt::Display for Status {
         let width = |of: fn(&Addresses) -> &String| {
             self.members.iter().map(|member| of(&member.addresses).len()).max().unwrap_or(0).max(6)
         };
-        let (peers, clients) = (width(|it| &it.peer), width(|it| &it.client));
+        let peers = width(|it| &it.peer);
+        let clients = width(|it| &it.client);
         write!(f, "{:12}  {:peers$}  {:clients$}  {:8}  LAG", "ID", "PEER", "CLIENT", "ROLE")?;
         for Member { id, addresses: Addresses { peer, client }, role, lag, is_silent, .. } in
             &self.members

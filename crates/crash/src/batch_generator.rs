@@ -210,7 +210,8 @@ mod tests {
 
     #[test]
     fn a_batch_depends_only_on_seed_partition_and_key() {
-        let (generator, key) = (BatchGenerator::new(7), BatchKey::new(3, 1, 4));
+        let generator = BatchGenerator::new(7);
+        let key = BatchKey::new(3, 1, 4);
         assert_eq!(generator.batch(PARTITION, key), generator.batch(PARTITION, key));
         let others = [
             BatchGenerator::new(8).batch(PARTITION, key),

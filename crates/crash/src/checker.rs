@@ -259,7 +259,8 @@ fn check_appends(
     partitions: &[PartitionId],
     on_progress: &mut dyn FnMut(&History),
 ) -> Result<(), Violation> {
-    let (key, level) = (history.next_unused_batch_key(CHECKER_PRODUCER_ID), Ack::Durable);
+    let key = history.next_unused_batch_key(CHECKER_PRODUCER_ID);
+    let level = Ack::Durable;
     for &partition in partitions {
         history.record_event(&Event::AppendSubmitted { partition, key, level })?;
     }

@@ -189,17 +189,20 @@ impl Ledger {
 
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (of, name) = (partition_name, level_name);
+        let of = partition_name;
+        let name = level_name;
         write!(f, "{} ", self.timestamp_us)?;
         match &self.event {
             Event::EngineOpening => f.write_str("opening"),
             Event::EngineOpened => f.write_str("opened"),
             Event::AppendSubmitted { partition, key, level } => {
-                let (level, BatchKey { producer, number }) = (name(*level), key);
+                let level = name(*level);
+                let BatchKey { producer, number } = key;
                 write!(f, "offered {} {producer} {number} {level}", of(partition))
             }
             Event::AppendAcked { partition, key, level, appended } => {
-                let (level, BatchKey { producer, number }) = (name(*level), key);
+                let level = name(*level);
+                let BatchKey { producer, number } = key;
                 let Appended { base_offset, base_timestamp, message_count } = appended;
                 write!(f, "acked {} {producer} {number} {level} ", of(partition))?;
                 write!(f, "{base_offset} {message_count} {base_timestamp}")
@@ -270,7 +273,9 @@ fn parse_entry(line: &str) -> Option<Entry> {
         }
         "journaled" => {
             let mut number = || words.next()?.parse().ok();
-            let (batches, laps, replayed) = (number()?, number()?, number()?);
+            let batches = number()?;
+            let laps = number()?;
+            let replayed = number()?;
             Event::JournalStatsDelta(JournalStats {
                 journaled_batches: batches,
                 wraparounds: laps,
@@ -314,7 +319,8 @@ fn parse_partition_event<'a>(
         "failed" => Some(Event::AppendOutcomeUnknown { partition, key }),
         "acked" => {
             let level = parse_ack_level(words.next()?)?;
-            let (base_offset, message_count) = (parse_next(words)?, parse_next(words)?);
+            let base_offset = parse_next(words)?;
+            let message_count = parse_next(words)?;
             let appended =
                 Appended { base_offset, message_count, base_timestamp: parse_next(words)? };
             Some(Event::AppendAcked { partition, key, level, appended })
@@ -354,7 +360,8 @@ mod tests {
     use super::*;
 
     fn example_events() -> Vec<Event> {
-        let (partition, key) = (PartitionId::new(0, 1, 2), BatchKey::new(3, 1, 7));
+        let partition = PartitionId::new(0, 1, 2);
+        let key = BatchKey::new(3, 1, 7);
         let appended = Appended { base_offset: 17, base_timestamp: 99, message_count: 2 };
         let level = Ack::Durable;
         vec![

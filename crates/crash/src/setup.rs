@@ -115,10 +115,8 @@ impl JournalStats {
         while !should_stop() {
             thread::sleep(JOURNAL_STATS_REPORT_INTERVAL);
             if let Some(now) = JournalStats::current(client).filter(|now| *now != reported) {
-                let (batches, laps) = (
-                    now.journaled_batches - reported.journaled_batches,
-                    now.wraparounds.saturating_sub(reported.wraparounds),
-                );
+                let batches = now.journaled_batches - reported.journaled_batches;
+                let laps = now.wraparounds.saturating_sub(reported.wraparounds);
                 Event::JournalStatsDelta(JournalStats {
                     journaled_batches: batches,
                     wraparounds: laps,

@@ -9,7 +9,8 @@ use corelog_format::names::Entry;
 /// The paths in the data directory `root` that the format does not define, relative to it. What
 /// such a directory contains is not listed.
 pub(crate) fn unknown_paths(root: &Path) -> io::Result<BTreeSet<PathBuf>> {
-    let (mut unknown, mut pending) = (BTreeSet::new(), vec![PathBuf::new()]);
+    let mut unknown = BTreeSet::new();
+    let mut pending = vec![PathBuf::new()];
     while let Some(dir) = pending.pop() {
         let entries = match fs::read_dir(root.join(&dir)) {
             // A crash may precede the directory's creation.

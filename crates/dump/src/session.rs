@@ -60,7 +60,9 @@ impl Session {
 
     fn with_output(out: Box<dyn Write>, access: AccessOptions, style: Style) -> Session {
         let out = BufWriter::with_capacity(1 << 16, out);
-        let (damage_found, failed, refused) = (false, false, false);
+        let damage_found = false;
+        let failed = false;
+        let refused = false;
         let journals = HashMap::new();
         Session {
             out,

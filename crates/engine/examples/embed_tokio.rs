@@ -66,7 +66,8 @@ pub(crate) fn run(dir: &Path, address: &str) -> Result<()> {
 async fn serve(engine: &Engine, socket: TcpStream) -> Result<()> {
     socket.set_nodelay(true)?;
     let (input, output) = socket.into_split();
-    let (mut input, mut output) = (BufReader::new(input), BufWriter::new(output));
+    let mut input = BufReader::new(input);
+    let mut output = BufWriter::new(output);
     let mut line = Vec::new();
     while (&mut input).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? > 0 {
         // Without its end, a line may be only part of a message.
@@ -110,11 +111,13 @@ async fn execute(
             send_messages(topic().await?.read(offsets), u64::MAX, output).await
         }
         (b"WAIT", [from, ms]) => {
-            let (from, timeout) = (from.parse::<u64>()?, timeout(ms)?);
+            let from = from.parse::<u64>()?;
+            let timeout = timeout(ms)?;
             send_messages(topic().await?.read(from..).follow_for(timeout), 1, output).await
         }
         (b"NEXT", [consumer, ms]) => {
-            let (timeout, consumer) = (timeout(ms)?, topic().await?.consumer(consumer).await?);
+            let timeout = timeout(ms)?;
+            let consumer = topic().await?.consumer(consumer).await?;
             send_messages(consumer.read().follow_for(timeout), 1, output).await
         }
         (b"COMMIT", [consumer, offset]) => {
@@ -138,7 +141,8 @@ async fn send_messages(
     count_max: u64,
     output: &mut (impl AsyncWrite + Unpin),
 ) -> Result<u64> {
-    let (mut messages, mut count) = (reader.into_stream(), 0);
+    let mut messages = reader.into_stream();
+    let mut count = 0;
     while count < count_max
         && let Some(record) = messages.next().await.transpose()?
     {

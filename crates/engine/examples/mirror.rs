@@ -24,8 +24,8 @@ fn main() -> Result<()> {
 pub(crate) fn run_example(source_dir: &Path, mirror_dir: &Path) -> Result<u64> {
     let source = Engine::builder(source_dir).shards(1).open()?;
     let mirror = Engine::builder(mirror_dir).shards(1).replica(true).open()?;
-    let (from, to) =
-        (ensure_orders_partition(&source.client())?, ensure_orders_partition(&mirror.client())?);
+    let from = ensure_orders_partition(&source.client())?;
+    let to = ensure_orders_partition(&mirror.client())?;
     for order in 0..100 {
         let mut batch = BatchBuilder::new();
         batch.push(Message::new(format!("order {order:20000}").as_bytes()))?;

@@ -125,7 +125,8 @@ fn append(client: &Client, batches: &[Bytes]) -> Result<(), AppendError> {
 
 /// Returns all stored batches.
 fn poll_all_batches(client: &Client) -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
-    let (mut stored, mut next) = (Vec::new(), 0);
+    let mut stored = Vec::new();
+    let mut next = 0;
     loop {
         let records = client.poll(PARTITION, Poll::offset(next).max_bytes(POLL_BYTES)).wait()?;
         if records.is_empty() {

@@ -99,8 +99,10 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        let (shard, client) = (ShardLimits::default(), ClientLimits::default());
-        let (shared, groups) = (SharedLimits::default(), GroupLimits::default());
+        let shard = ShardLimits::default();
+        let client = ClientLimits::default();
+        let shared = SharedLimits::default();
+        let groups = GroupLimits::default();
         Limits {
             registered_bytes: 64 * MIB,
             write_bytes: 64 * MIB,
@@ -165,8 +167,9 @@ impl Limits {
             let allowed = "a power of two from 4096 (4 KiB) to 16777216 (16 MiB)".to_owned();
             return refused("single_write_bytes", single, allowed);
         }
-        let (cache, lease, writes) =
-            (self.cache_bytes, self.lease_bytes, self.write_budget_bytes_min());
+        let cache = self.cache_bytes;
+        let lease = self.lease_bytes;
+        let writes = self.write_budget_bytes_min();
         if self.write_bytes < writes && writes > WRITE_BUDGET_BYTES_MIN {
             let allowed = format!(
                 "a value from {writes} to {LIMIT_VALUE_MAX}, the sum of cache_bytes ({cache}), lease_bytes \

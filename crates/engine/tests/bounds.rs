@@ -70,8 +70,10 @@ struct DescriptorSampler {
 
 impl DescriptorSampler {
     fn start() -> DescriptorSampler {
-        let (should_stop, peak) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let (stop_flag, shared_peak) = (Arc::clone(&should_stop), Arc::clone(&peak));
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let peak = Arc::new(AtomicUsize::new(0));
+        let stop_flag = Arc::clone(&should_stop);
+        let shared_peak = Arc::clone(&peak);
         let thread = thread::spawn(move || {
             while !stop_flag.load(Ordering::Relaxed) {
                 shared_peak.fetch_max(open_descriptor_count(), Ordering::Relaxed);

@@ -17,7 +17,8 @@ fn partitions_release_their_memory_after_a_burst() {
     let limits = Limits { active_files: 4, cache_bytes: 4 << 20, ..Limits::default() };
     let builder = Engine::builder(&dir).runtime(chosen::runtime_under_test()).shards(1);
     let engine = builder.limits(limits).open().expect("it is new");
-    let (client, config) = (engine.client(), TopicConfig { partitions: 500, ..Default::default() });
+    let client = engine.client();
+    let config = TopicConfig { partitions: 500, ..Default::default() };
     client.catalog().create_stream("only").wait().expect("it is new");
     client.catalog().create_topic(0, "only", config).wait().expect("it is new");
     let mut batch = BatchBuilder::new();

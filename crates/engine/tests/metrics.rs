@@ -165,8 +165,8 @@ fn the_operations_guide_lists_exactly_the_published_metrics() {
     let (engine, client) = open_engine("listed", true);
     let _scrubber = corelog::repair::Scrubber::start(&client, Default::default()).unwrap();
     append_and_count_bytes(&client, 1);
-    let (recorder, mut publisher) =
-        (InMemoryMetricsRecorder::default(), Publisher::new().partitions());
+    let recorder = InMemoryMetricsRecorder::default();
+    let mut publisher = Publisher::new().partitions();
     let stats = client.stats().wait().unwrap();
     metrics::with_local_recorder(&recorder, || publisher.publish(&stats));
     let row = |((name, labels), value): (&SeriesNameAndLabels, &Arc<SeriesValue>)| {
@@ -189,7 +189,8 @@ fn the_operations_guide_lists_exactly_the_published_metrics() {
 #[test]
 fn publishing_records_only_the_changes_since_the_previous_publication() {
     let (engine, client) = open_engine_without_journal("new");
-    let (recorder, mut publisher) = (InMemoryMetricsRecorder::default(), Publisher::new());
+    let recorder = InMemoryMetricsRecorder::default();
+    let mut publisher = Publisher::new();
     let mut publish = || {
         let totals = client.totals().wait().unwrap();
         metrics::with_local_recorder(&recorder, || publisher.publish(&totals));
@@ -226,7 +227,8 @@ fn publishing_records_only_the_changes_since_the_previous_publication() {
 #[test]
 fn journal_metrics_show_its_usage_and_drain_lag() {
     let (engine, client) = open_engine("journal", true);
-    let (recorder, mut publisher) = (InMemoryMetricsRecorder::default(), Publisher::new());
+    let recorder = InMemoryMetricsRecorder::default();
+    let mut publisher = Publisher::new();
     let mut publish = || {
         let totals = client.totals().wait().unwrap();
         metrics::with_local_recorder(&recorder, || publisher.publish(&totals));
@@ -259,7 +261,8 @@ fn without_a_journal_no_journal_metrics_are_published() {
     let (engine, client) = open_engine_without_journal("plain");
     let mut totals = client.totals().wait().unwrap();
     engine.close_blocking().unwrap();
-    let (recorder, mut publisher) = (InMemoryMetricsRecorder::default(), Publisher::new());
+    let recorder = InMemoryMetricsRecorder::default();
+    let mut publisher = Publisher::new();
     let added = || {
         let values = recorder.values.lock().unwrap();
         let is_added = |name: &str| name.contains("journal") || name.contains("deferred");

@@ -118,7 +118,8 @@ fn benchmark_cases<'a>(batches: &[&'a Vec<u8>]) -> Vec<BenchmarkCase<'a>> {
     operations
         .into_iter()
         .map(|(name, mut work)| {
-            let (batches, cursor) = (batches.to_vec(), Rc::clone(&cursor));
+            let batches = batches.to_vec();
+            let cursor = Rc::clone(&cursor);
             let run = move || {
                 let index = cursor.get();
                 work(black_box(batches[index].as_slice()));

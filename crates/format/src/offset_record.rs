@@ -33,7 +33,8 @@ impl OffsetRecord {
             return Ok(OffsetRecord { offset: u64::from_le_bytes(offset) });
         }
         let Some(record) = bytes.first_chunk::<OFFSET_RECORD_LEN>() else {
-            let (needed, have) = (OFFSET_RECORD_LEN as u64, bytes.len() as u64);
+            let needed = OFFSET_RECORD_LEN as u64;
+            let have = bytes.len() as u64;
             return Err(FormatError::new(
                 0,
                 "offset_record",

@@ -88,7 +88,8 @@ impl OffsetTable {
     /// When the entries do not fit, or the length is not one that [`OffsetTable::slot_len`]
     /// returns.
     pub fn encode(&self, slot: &mut [u8]) {
-        let (len, need) = (slot.len(), Self::slot_len(self.entries.len()));
+        let len = slot.len();
+        let need = Self::slot_len(self.entries.len());
         assert!(len >= need && is_valid_slot_len(len), "{len} bytes for {need}");
         let (fixed, entries) = slot.split_first_chunk_mut::<{ at::LEN }>().expect("4,096 or more");
         fixed.fill(0);
@@ -174,7 +175,8 @@ fn verify_slot(slot: &[u8]) -> Result<&[u8; at::LEN], FormatError> {
         return Err(field_error(0, "slot", kind));
     };
     if fixed[head::MAGIC.at..head::MAGIC.end()] != MAGIC {
-        let (expected, found) = (u64::from_le_bytes(MAGIC), crate::le::get_u64(fixed, 0));
+        let expected = u64::from_le_bytes(MAGIC);
+        let found = crate::le::get_u64(fixed, 0);
         let kind = FormatErrorKind::Mismatch { expected, found };
         return Err(field_error(head::MAGIC.at, head::MAGIC.name, kind));
     }
@@ -213,7 +215,8 @@ fn decode_table(slot: &[u8], fixed: &[u8; at::LEN]) -> Result<OffsetTable, Forma
     let mut entries: Vec<OffsetEntry> = Vec::with_capacity(count);
     for (number, record) in used.iter().enumerate() {
         let code = entry::KIND.get_u32(record);
-        let (id, offset) = (entry::ID.get_u32(record), entry::OFFSET.get_u64(record));
+        let id = entry::ID.get_u32(record);
+        let offset = entry::OFFSET.get_u64(record);
         let Some(stored) = OffsetEntry::from_stored(code, id, offset, allows_names) else {
             let kind = FormatErrorKind::UnknownCode { found: u64::from(code) };
             return Err(field_error(position(number), entry::KIND.name, kind));
@@ -227,7 +230,8 @@ fn decode_table(slot: &[u8], fixed: &[u8; at::LEN]) -> Result<OffsetTable, Forma
     if let Some(number) = free.iter().position(|record| *record != [0; entry::LEN]) {
         return Err(not_zero(position(count + number), "entry", 1));
     }
-    let (sequence, incarnation) = (head::SEQUENCE.get_u64(fixed), at::INCARNATION.get_u64(fixed));
+    let sequence = head::SEQUENCE.get_u64(fixed);
+    let incarnation = at::INCARNATION.get_u64(fixed);
     Ok(OffsetTable { sequence, incarnation, entries })
 }
 
@@ -265,7 +269,8 @@ mod tests {
 
     #[test]
     fn the_table_is_read_from_the_newer_valid_slot() {
-        let (old, new) = (sample_table(4, 3), sample_table(5, 250));
+        let old = sample_table(4, 3);
+        let new = sample_table(5, 250);
         for (a, b, picked) in [(&old, &new, Slot::B), (&new, &old, Slot::A)] {
             let file = [encode_slot(a, 4096), encode_slot(b, 4096)].concat();
             let found = OffsetTable::pick(&file).unwrap();
@@ -292,8 +297,8 @@ mod tests {
 
     #[test]
     fn a_torn_slot_falls_back_to_the_other_slot() {
-        let (old, new) =
-            (encode_slot(&sample_table(4, 200), 4096), encode_slot(&sample_table(5, 201), 4096));
+        let old = encode_slot(&sample_table(4, 200), 4096);
+        let new = encode_slot(&sample_table(5, 201), 4096);
         for torn_at in (0..4096).step_by(512).skip(1) {
             let torn = [&new[..torn_at], &old[torn_at..]].concat();
             let found = OffsetTable::pick(&[&old[..], &torn[..]].concat()).unwrap().unwrap();

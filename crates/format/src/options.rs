@@ -91,7 +91,8 @@ fn first_duplicate_position(keys: &mut [(&str, usize)]) -> Option<usize> {
 
 #[cold]
 fn limit_error(at: usize, field: &'static str, found: usize, max: usize) -> FormatError {
-    let (found, max) = (found as u64, max as u64);
+    let found = found as u64;
+    let max = max as u64;
     FormatError::new(at as u64, field, FormatErrorKind::OutOfRange { found, min: 0, max })
 }
 

@@ -76,7 +76,8 @@ impl<'a> Reader<'a> {
     ) -> Result<(), FormatError> {
         let found = self.read_u8(field)?;
         if found != expected {
-            let (expected, found) = (u64::from(expected), u64::from(found));
+            let expected = u64::from(expected);
+            let found = u64::from(found);
             return Err(self.error_before_cursor(
                 1,
                 field,
@@ -99,7 +100,8 @@ impl<'a> Reader<'a> {
         }
         let rest = &self.bytes[self.position..];
         let Some(value) = rest.get(..length) else {
-            let (needed, have) = (length as u64, rest.len() as u64);
+            let needed = length as u64;
+            let have = rest.len() as u64;
             return Err(self.error_before_cursor(
                 0,
                 field,

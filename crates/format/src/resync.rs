@@ -63,7 +63,9 @@ pub fn skip_sound_frames<B: AsRef<[u8]>, E>(
     limit: u64,
     mut read: impl FnMut(u64, u64) -> Result<B, E>,
 ) -> Result<Option<(u64, u64)>, E> {
-    let (mut at, mut count, limit) = (BATCH_HEADER_LEN as u64, 0, limit.min(BATCH_BYTES_MAX));
+    let mut at = BATCH_HEADER_LEN as u64;
+    let mut count = 0;
+    let limit = limit.min(BATCH_BYTES_MAX);
     while at < limit
         && let Some((_, len)) = Frame::stated(read(at, FRAME_HEADER_LEN as u64)?.as_ref())
         && at + len <= limit

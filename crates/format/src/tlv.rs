@@ -127,7 +127,8 @@ pub(crate) fn put_field(
 ) -> Result<(), FormatError> {
     debug_assert!(kind != 0, "kind 0 is invalid");
     if data.is_empty() || data.len() > FIELD_DATA_LEN_MAX {
-        let (found, max) = (data.len() as u64, FIELD_DATA_LEN_MAX as u64);
+        let found = data.len() as u64;
+        let max = FIELD_DATA_LEN_MAX as u64;
         let kind = FormatErrorKind::OutOfRange { found, min: 1, max };
         return Err(FormatError::new(out.len() as u64, length_name, kind));
     }
@@ -173,7 +174,8 @@ fn structure_error(bytes: &[u8], at: usize, fields: usize) -> FormatError {
     let rest = &bytes[at..];
     let Some(&kind) = rest.first() else {
         if is_key {
-            let (found, max) = (fields as u64 / 2, u64::from(u32::MAX));
+            let found = fields as u64 / 2;
+            let max = u64::from(u32::MAX);
             return error(at, "pairs", FormatErrorKind::OutOfRange { found, min: 0, max });
         }
         return error(at, "value", FormatErrorKind::KeyWithoutValue);
@@ -186,7 +188,8 @@ fn structure_error(bytes: &[u8], at: usize, fields: usize) -> FormatError {
     };
     let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
     if length == 0 || length > FIELD_DATA_LEN_MAX {
-        let (found, max) = (length as u64, FIELD_DATA_LEN_MAX as u64);
+        let found = length as u64;
+        let max = FIELD_DATA_LEN_MAX as u64;
         return error(at + 1, length_name, FormatErrorKind::OutOfRange { found, min: 1, max });
     }
     truncated(at + FIELD_HEADER_LEN, data_name, length)

@@ -132,7 +132,8 @@ pub(crate) fn put_pair(
         .and_then(|()| value.encode(block))
         .and_then(|()| match block.len() {
             found if found > bytes_max => {
-                let (found, max) = (found as u64, bytes_max as u64);
+                let found = found as u64;
+                let max = bytes_max as u64;
                 let kind = FormatErrorKind::OutOfRange { found, min: 0, max };
                 Err(FormatError::new(start as u64, "block length", kind))
             }
@@ -148,7 +149,8 @@ pub(crate) fn put_pair(
 #[cold]
 pub(crate) fn name_header(error: FormatError, key: &str) -> FormatError {
     let FormatErrorKind::OutOfRange { found, .. } = error.kind else { return error };
-    let (key, found) = (RefusedKey::new(key), u32::try_from(found).unwrap_or(u32::MAX));
+    let key = RefusedKey::new(key);
+    let found = u32::try_from(found).unwrap_or(u32::MAX);
     let kind = match error.field {
         "key length" => FormatErrorKind::HeaderKeyLength { key, found },
         "value length" => FormatErrorKind::HeaderValueLength { key, found },

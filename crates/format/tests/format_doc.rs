@@ -42,7 +42,8 @@ fn documented_table(name: &str) -> String {
 #[test]
 fn documented_field_tables_match_the_code() {
     for (name, fields) in TABLES {
-        let (expected, found) = (render_table(fields), documented_table(name));
+        let expected = render_table(fields);
+        let found = documented_table(name);
         assert!(found == expected, "FORMAT.md, {name}: make the table this:\n{expected}");
     }
 }

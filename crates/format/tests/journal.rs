@@ -32,7 +32,10 @@ struct Ring {
 impl Ring {
     /// Creates an empty ring whose first group will be at position `start`.
     fn starting_at(start: u64) -> Ring {
-        let (sequence, salt, shards, is_closed) = (1, 0x1234_5678_9abc_def0, 1, false);
+        let sequence = 1;
+        let salt = 0x1234_5678_9abc_def0;
+        let shards = 1;
+        let is_closed = false;
         let head = JournalHead {
             sequence,
             salt,
@@ -153,7 +156,8 @@ fn an_incomplete_write_above_the_synced_position_is_reported_as_torn_and_not_los
 
 #[test]
 fn a_bit_flip_in_a_synced_record_group_is_detected_and_other_groups_stay_readable() {
-    let (ring, len) = (Ring::with_three_groups(3), GROUP_HEADER_LEN + 2 * RECORD_LEN);
+    let ring = Ring::with_three_groups(3);
+    let len = GROUP_HEADER_LEN + 2 * RECORD_LEN;
     for at in 0..len {
         let scan = ring.clone().with_flipped_bit(BLOCK_BYTES + at).scan();
         let expected = match at

@@ -31,7 +31,8 @@ fn documented_paths() -> Vec<String> {
     let document = fs::read_to_string("../../docs/format.md").unwrap();
     let (_, section) = document.split_once("\n## Files\n").unwrap();
     let lines = section.lines().skip_while(|line| *line != "```text").skip(1);
-    let (mut paths, mut parents) = (Vec::new(), Vec::new());
+    let mut paths = Vec::new();
+    let mut parents = Vec::new();
     for line in lines.take_while(|line| *line != "```") {
         parents.truncate((line.len() - line.trim_start().len()) / 4);
         let parent: String = parents.last().cloned().unwrap_or_default();
@@ -62,7 +63,8 @@ fn every_documented_path_is_classified() {
 
 #[test]
 fn every_name_in_the_code_is_documented() {
-    let (paths, lines) = (documented_paths(), source_lines());
+    let paths = documented_paths();
+    let lines = source_lines();
     let constants =
         lines.iter().filter_map(|it| it.split_once(": &str = \"")?.1.strip_suffix("\";"));
     let mut names = Vec::from_iter(constants);
@@ -89,7 +91,8 @@ fn every_kind_of_entry_is_documented() {
         documented.push(format!("Entry::{outer}"));
         documented.extend(words.next().map(|inner| format!("{outer}Entry::{inner}")));
     }
-    let (mut variants, mut current) = (Vec::new(), None);
+    let mut variants = Vec::new();
+    let mut current = None;
     for line in &source_lines() {
         if let Some(name) = line.strip_prefix("pub enum ").and_then(|it| it.strip_suffix("Entry {"))
         {

@@ -114,8 +114,9 @@ fn the_record_is_read_from_the_slot_with_the_higher_sequence_number() {
 /// rest is zero in both versions.
 #[test]
 fn a_torn_slot_falls_back_to_the_other() {
-    let (old, older, new) =
-        (sample_manifest(8), sample_manifest(7).encode(), sample_manifest(9).encode());
+    let old = sample_manifest(8);
+    let older = sample_manifest(7).encode();
+    let new = sample_manifest(9).encode();
     for written in 0..=SLOT_LEN {
         let mut torn = older;
         torn[..written].copy_from_slice(&new[..written]);
@@ -133,7 +134,8 @@ fn a_torn_slot_falls_back_to_the_other() {
 
 #[test]
 fn every_flipped_bit_of_a_slot_is_detected() {
-    let (good, older) = (sample_manifest(9).encode(), sample_manifest(8).encode());
+    let good = sample_manifest(9).encode();
+    let older = sample_manifest(8).encode();
     for bit in 0..SLOT_LEN * 8 {
         let mut bad = good;
         bad[bit / 8] ^= 1 << (bit % 8);
@@ -155,7 +157,9 @@ fn expect_errors_of_both_slots(a: &[u8], b: &[u8]) -> [(u64, &'static str, Kind)
 #[test]
 fn two_damaged_slots_give_an_error_with_both_causes() {
     let good = sample_manifest(9).encode();
-    let (mut magic, mut sum, mut tail) = (good, good, good);
+    let mut magic = good;
+    let mut sum = good;
+    let mut tail = good;
     magic[0] = b'X';
     sum[40] ^= 1;
     tail[100] = 5;
@@ -189,7 +193,8 @@ fn a_record_of_another_type_is_rejected_by_its_magic() {
 /// If a newer release wrote one slot, the other slot may be out of date and must not be used.
 #[test]
 fn an_unknown_version_is_rejected_even_if_the_other_slot_is_valid() {
-    let (old, new) = (sample_manifest(8).encode(), sample_manifest(9).encode());
+    let old = sample_manifest(8).encode();
+    let new = sample_manifest(9).encode();
     for version in [0, 5, 77, u32::MAX] {
         let unknown = with_version(new, version);
         for (a, b) in [(&old, &unknown), (&unknown, &old), (&unknown, &ZEROS), (&unknown, &unknown)]

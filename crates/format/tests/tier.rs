@@ -117,7 +117,8 @@ fn a_manifest_is_encoded_as_version_2_only_if_its_oldest_offsets_are_not_local()
 /// Returns a segment of eight one-message batches, and an index with an entry for every second
 /// batch.
 fn sample_segment_and_index() -> (Vec<u8>, Vec<IndexEntry>) {
-    let (mut log, mut index) = (Vec::new(), Vec::new());
+    let mut log = Vec::new();
+    let mut index = Vec::new();
     for offset in 0..8 {
         let batch = BatchBuilder::build([Message::new(&vec![7; 50 * offset as usize])]).unwrap();
         let entry = IndexEntry {
@@ -135,7 +136,8 @@ fn sample_segment_and_index() -> (Vec<u8>, Vec<IndexEntry>) {
 /// Walks `log` and returns the offsets of the verified batches. Asserts that they and the lost
 /// ranges cover all offsets exactly once.
 fn verified_offsets(log: &[u8], len: usize, index: &[IndexEntry], chunk: usize) -> Vec<u64> {
-    let (mut verified, mut next) = (Vec::new(), 0);
+    let mut verified = Vec::new();
+    let mut next = 0;
     let mut record_item = |found| {
         let offsets = match found {
             Found::Batch(header, _) => {
@@ -172,7 +174,8 @@ fn a_flipped_bit_loses_exactly_one_batch_for_any_chunk_size() {
 #[test]
 fn a_batch_found_after_damage_is_dropped_if_it_does_not_end_at_the_next_indexed_batch() {
     let (mut log, index) = sample_segment_and_index();
-    let (at, next) = (index[2].position as usize, index[3].position as usize);
+    let at = index[2].position as usize;
+    let next = index[3].position as usize;
     let header_of_5 = at + 256 + 48 + 200;
     log[at..header_of_5].fill(0);
     assert_eq!(verified_offsets(&log, log.len(), &index, 100), [0, 1, 2, 3, 5, 6, 7]);

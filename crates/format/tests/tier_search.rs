@@ -82,10 +82,12 @@ fn verifying_a_damaged_segment_gives_the_same_result_for_any_chunk_size() {
 
 #[test]
 fn all_batches_after_damage_in_a_long_segment_are_found_without_an_index() {
-    let (payload, end) = (vec![7; 1 << 20], (BATCH_BYTES_MAX >> 20) + 8);
+    let payload = vec![7; 1 << 20];
+    let end = (BATCH_BYTES_MAX >> 20) + 8;
     for zeroed in [BATCH_HEADER_LEN, BATCH_AND_FRAME_HEADER_LEN] {
         let len = end * (BATCH_AND_FRAME_HEADER_LEN + payload.len()) as u64;
-        let (mut walk, mut found) = (Walk::new(1, 0..end, 0..len, Vec::new()), Vec::new());
+        let mut walk = Walk::new(1, 0..end, 0..len, Vec::new());
+        let mut found = Vec::new();
         for offset in 0..end {
             let mut batch = stamped_batch(offset, &payload);
             if offset == 1 {

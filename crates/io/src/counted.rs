@@ -94,7 +94,9 @@ mod tests {
 
     #[test]
     fn each_acquisition_counts_once_on_its_own_thread() {
-        let (mutex, device, lock) = (Mutex::new(()), Mutex::for_io_scheduler(()), RwLock::new(()));
+        let mutex = Mutex::new(());
+        let device = Mutex::for_io_scheduler(());
+        let lock = RwLock::new(());
         let acquire_all = || {
             drop((mutex.lock(), device.lock(), lock.read()));
             drop(lock.write());

@@ -46,7 +46,8 @@ impl Default for ShardLimits {
 impl ShardLimits {
     /// The maximum number of pending long polls. Most of them are idle, and cost only memory.
     pub(crate) fn long_polls_in_flight(&self) -> usize {
-        let (polls, default) = (self.polls_in_flight, ShardLimits::default().polls_in_flight);
+        let polls = self.polls_in_flight;
+        let default = ShardLimits::default().polls_in_flight;
         if polls < default { polls } else { polls.max(4 * default) }
     }
 }

@@ -219,14 +219,12 @@ mod tests {
 
     #[test]
     fn sample_weights_add_up_to_the_request_count_at_high_and_low_rates() {
-        let (mut now, mut sampler) = (
-            1 << 40,
-            LatencySampler {
-                last_sample_ns: 0,
-                requests_between_samples: 0,
-                requests_until_next_sample: 0,
-            },
-        );
+        let mut now = 1 << 40;
+        let mut sampler = LatencySampler {
+            last_sample_ns: 0,
+            requests_between_samples: 0,
+            requests_until_next_sample: 0,
+        };
         for gap_ns in [10, 10 * BUSY_REQUEST_INTERVAL_NS, 10] {
             let samples = (0..8000).filter_map(|_| {
                 now += gap_ns;
@@ -255,14 +253,12 @@ mod tests {
 
     #[test]
     fn all_requests_are_timed_at_a_low_rate_and_one_in_eight_at_a_high_rate() {
-        let (mut now, mut sampler) = (
-            1 << 40,
-            LatencySampler {
-                last_sample_ns: 0,
-                requests_between_samples: 0,
-                requests_until_next_sample: 0,
-            },
-        );
+        let mut now = 1 << 40;
+        let mut sampler = LatencySampler {
+            last_sample_ns: 0,
+            requests_between_samples: 0,
+            requests_until_next_sample: 0,
+        };
         assert_eq!(count_samples(&mut sampler, &mut now, 1000, BUSY_REQUEST_INTERVAL_NS), 1000);
         let high_rate_samples =
             count_samples(&mut sampler, &mut now, 8000, BUSY_REQUEST_INTERVAL_NS - 1);

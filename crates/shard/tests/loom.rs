@@ -323,11 +323,13 @@ fn a_slot_is_never_held_by_two_threads_or_lost() {
         let slots = loom::sync::Arc::new(SlotPool::new(SLOTS));
         let other = loom::sync::Arc::clone(&slots);
         let thread = loom::thread::spawn(move || {
-            let (first, second) = (other.take(), other.take());
+            let first = other.take();
+            let second = other.take();
             first.into_iter().for_each(|slot| other.release(slot));
             second.into_iter().for_each(|slot| other.release(slot));
         });
-        let (first, second) = (slots.take(), slots.take());
+        let first = slots.take();
+        let second = slots.take();
         first.into_iter().chain(second).for_each(|slot| slots.release(slot));
         thread.join().unwrap();
         let left = std::iter::from_fn(|| slots.take()).count();

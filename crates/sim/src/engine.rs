@@ -78,7 +78,8 @@ impl Engine {
     /// Starts the shards of a new process.
     pub(crate) fn start(world: &Rc<World>, setup: ProcessSetup) -> Rc<Self> {
         world.partitions.iter().for_each(|part| part.has_retention_rule.set(false));
-        let (params, platform) = (&world.params, world.platform());
+        let params = &world.params;
+        let platform = world.platform();
         let (shards, endpoints) = Shards::new(setup.shards, &params.shard_limits);
         let mut contexts = Vec::new();
         for endpoint in endpoints {
@@ -149,7 +150,8 @@ impl Engine {
         partition: usize,
     ) -> Result<(PartitionHandle, OpenReport), AdminOperationError> {
         let params = world.params.partition(partition);
-        let (place, config) = (partition_location(world, partition), params.config.clone());
+        let place = partition_location(world, partition);
+        let config = params.config.clone();
         match params.access_path {
             AccessPath::Direct => {
                 let shared = self.shared_resources.clone();

@@ -112,7 +112,8 @@ pub(crate) fn flip_log_bit(world: &World, partition: usize, rng: &mut Rng) {
     if len == 0 {
         return;
     }
-    let (byte, bit) = (rng.below(len), rng.below(8) as u8);
+    let byte = rng.below(len);
+    let bit = rng.below(8) as u8;
     if world.sim.disk().flip_bit(path, byte, bit).is_ok() {
         world.log_event(&format!(
             "p{partition} bit {bit} of byte {byte} of segment {segment} flips"

@@ -37,7 +37,8 @@ pub(crate) struct IoCause {
 
 impl From<&IoError> for IoCause {
     fn from(error: &IoError) -> Self {
-        let (errno, kind) = (error.source.raw_os_error(), error.source.kind());
+        let errno = error.source.raw_os_error();
+        let kind = error.source.kind();
         IoCause { op: error.op, errno, kind }
     }
 }

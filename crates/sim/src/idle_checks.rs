@@ -33,7 +33,8 @@ pub(crate) async fn check_idle_state(world: &World, engine: &Engine) {
 
 async fn check_caches_within_budget(world: &World, engine: &Engine) {
     let Some(cached) = engine.cached_bytes().await else { return };
-    let (buffers, read) = (world.sim.disk().buffers(), world.sim.disk().read_bytes_held());
+    let buffers = world.sim.disk().buffers();
+    let read = world.sim.disk().read_bytes_held();
     let cache_limit = world.params.limits.cache_bytes * (world.params.shards + 1);
     if cached > cache_limit || read > cache_limit {
         world.fail(format!(

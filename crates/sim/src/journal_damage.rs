@@ -38,7 +38,8 @@ pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
     }
     let (number, before) = &scans[rng.index(scans.len())];
     let batch = &before.records[rng.index(before.records.len())].batch;
-    let (start, end) = (JOURNAL_RING_AT + batch.start as u64, JOURNAL_RING_AT + batch.end as u64);
+    let start = JOURNAL_RING_AT + batch.start as u64;
+    let end = JOURNAL_RING_AT + batch.end as u64;
     let slot = SLOT_LEN as u64;
     let bytes = match rng.below(12) {
         0 => vec![],
@@ -75,7 +76,8 @@ pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
 /// if the journal was damaged.
 pub(crate) fn report_losses_and_check_damaged(world: &World, number: u32) -> bool {
     let now = scan_journal_file(world, number);
-    let (has_head, now) = (now.is_some(), now.unwrap_or_default());
+    let has_head = now.is_some();
+    let now = now.unwrap_or_default();
     let all_lost_records = world.journal_state.lost_records.borrow();
     let lost_records = all_lost_records.get(&number);
     for (partition, part) in world.partitions.iter().enumerate() {

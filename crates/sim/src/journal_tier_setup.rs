@@ -58,7 +58,8 @@ pub(crate) async fn replace_journal(
     exists: &Cell<bool>,
     shards: &Shards,
 ) -> Result<(), Box<dyn Error>> {
-    let (disk, clock) = (sim.disk(), sim.clock());
+    let disk = sim.disk();
+    let clock = sim.clock();
     while shards.totals(0).await?.journal.is_some_and(|stats| stats.replays > 0) {
         clock.sleep(Duration::from_millis(20)).await;
     }

@@ -290,7 +290,8 @@ impl Journals {
         world: &World,
         rng: &mut Rng,
     ) -> Result<(), AdminOperationError> {
-        let (disk, dir) = (world.platform().disk(), Path::new(JOURNAL_DIR));
+        let disk = world.platform().disk();
+        let dir = Path::new(JOURNAL_DIR);
         world.journal_state.journal_numbers_in_catalog.borrow_mut().clear();
         disk.create_dir(dir).await.map_err(io_failure)?;
         if let Err(error) = disk.sync_dir(Path::new("/")).await {

@@ -284,7 +284,8 @@ impl FaultParams {
         }
         let count = rng.between(1, 8);
         // Damage to a log makes the oracle accept lost batches, so most runs have no such damage.
-        let (bit_flips, bad_writes) = (rng.chance(1, 6), rng.chance(1, 6));
+        let bit_flips = rng.chance(1, 6);
+        let bad_writes = rng.chance(1, 6);
         let mut coin_flip = || rng.chance(1, 2);
         FaultParams {
             count,

@@ -19,7 +19,8 @@ pub(crate) async fn purge(world: &World, engine: &Engine, partition: usize) {
     if part.is_reopening.replace(true) {
         return;
     }
-    let (old_incarnation, next) = (incarnation(world, partition), part.incarnation.get() + 1);
+    let old_incarnation = incarnation(world, partition);
+    let next = part.incarnation.get() + 1;
     part.incarnation.set(next);
     world.log_event(&format!("p{partition} is to be emptied: life {next} begins"));
     if let Err(error) = engine.close_partition(world, partition).await {
@@ -57,7 +58,8 @@ async fn rename_into_trash(
     partition: usize,
     incarnation_id: u64,
 ) -> Result<(), IoError> {
-    let (disk, trash) = (world.platform().disk(), Path::new(TRASH_DIR));
+    let disk = world.platform().disk();
+    let trash = Path::new(TRASH_DIR);
     let from = partition_dir(partition);
     disk.create_dir(trash).await?;
     disk.sync_dir(Path::new("/")).await?;

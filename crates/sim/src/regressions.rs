@@ -35,7 +35,8 @@ fn world_with_sealed_segments() -> (Rc<World>, impl Fn(&Rc<World>)) {
     part.access_path = AccessPath::Direct;
     part.config = LogConfig { segment_bytes: SEGMENT_BYTES_MIN, ..LogConfig::default() };
     part.retention = Retention { expiry: None, sealed_bytes: Some(1) };
-    let (setup, world) = (params.random_process_setup(rng), World::new(1, params, 0));
+    let setup = params.random_process_setup(rng);
+    let world = World::new(1, params, 0);
     let open = move |world: &Rc<World>| {
         world
             .sim
@@ -77,7 +78,8 @@ fn kill_process(world: &World) {
 /// Panics if the oracle rejects a crash during the retention pass that ends a run.
 pub fn check_crash_during_retention_pass() {
     let (world, open) = world_with_sealed_segments();
-    let (sim, oracle) = (&world.sim, &world.partitions[0].oracle);
+    let sim = &world.sim;
+    let oracle = &world.partitions[0].oracle;
     sim.disk().inject(Fault::halt().of(IoOp::Remove).on(".log"));
     assert!(sim.run_until_halt(1 << 24, check_retention(&world, 0)).is_none());
     sim.disk().process_kill(1);
@@ -98,7 +100,8 @@ pub fn fails_retention_check_after_roll_by_age(removal: Duration) -> bool {
     let part = &mut params.partitions[0];
     (part.access_path, part.retention) = (AccessPath::Client, retention);
     part.config = LogConfig::default();
-    let (setup, world) = (params.random_process_setup(rng), World::new(1, params, 0));
+    let setup = params.random_process_setup(rng);
+    let world = World::new(1, params, 0);
     let _engine = world.sim.run(async {
         let engine = Engine::start(&world, setup);
         engine.open_partition(&world, 0).await.unwrap();
@@ -111,7 +114,8 @@ pub fn fails_retention_check_after_roll_by_age(removal: Duration) -> bool {
         let part = &world.partitions[0];
         part.oracle.borrow_mut().set_retention_rule(retention);
         part.has_retention_rule.set(true);
-        let (handle, mut policy) = (world.handle(0).unwrap(), Policy::default());
+        let handle = world.handle(0).unwrap();
+        let mut policy = Policy::default();
         policy.roll_by_age = true;
         handle.set_policy(policy);
         let settings = TopicSettings { retention, ..TopicSettings::default() };
@@ -130,7 +134,8 @@ pub fn fails_retention_check_after_roll_by_age(removal: Duration) -> bool {
 /// offset below the new start. Panics if the oracle mistakes this for a deletion of unread
 /// messages.
 pub fn check_failed_deletion_advances_log_start() {
-    let (world, consumer) = (world_with_sealed_segments().0, consumer_key(0));
+    let world = world_with_sealed_segments().0;
+    let consumer = consumer_key(0);
     let oracle = &world.partitions[0].oracle;
     world.sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Remove).on(".log"));
     world.injected_faults.borrow_mut().record_error(IoOp::Remove, errno::EIO);

@@ -185,7 +185,8 @@ fn run_on_this_thread(
                 violation += &format!("\n  a task panicked: {task}");
             }
             let params = format!("{:#?}", world.params);
-            let (history, hash) = (world.format_recent_events() + &failed, world.history_hash());
+            let history = world.format_recent_events() + &failed;
+            let hash = world.history_hash();
             Err(Box::new(Failure {
                 scenario,
                 seed,
@@ -206,7 +207,8 @@ fn format_failed_disk_operations(world: &World) -> String {
     let mut out = String::new();
     for event in failed.iter().rev().take(REPORTED_DISK_FAILURES_MAX).rev() {
         let Event { op, path, at, len, errno, .. } = event;
-        let (at, errno) = (at.unwrap_or(0), errno.unwrap_or(0));
+        let at = at.unwrap_or(0);
+        let errno = errno.unwrap_or(0);
         let _ = writeln!(out, "disk: {op:?} of {} at {at}, {len} bytes: {errno}", path.display());
     }
     out
@@ -377,7 +379,8 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
     if rng.chance(1, 2) {
         world.sim.clock().step(rng.below(4_000_000) as i64 - 2_000_000);
     }
-    let (used, read) = (world.sim.disk().buffers().used(), world.sim.disk().read_bytes_held());
+    let used = world.sim.disk().buffers().used();
+    let read = world.sim.disk().read_bytes_held();
     if used != 0 || read != 0 {
         world.fail(format!("{used} bytes of buffers and {read} of reads outlive their process"));
     }
@@ -478,7 +481,9 @@ async fn replace_journals(world: &Rc<World>, engine: &Rc<Engine>, rng: &mut Rng)
     if engine.journals.are_old_files_replaced() {
         return;
     }
-    let (task_world, task_engine, fork) = (Rc::clone(world), Rc::clone(engine), rng.fork());
+    let task_world = Rc::clone(world);
+    let task_engine = Rc::clone(engine);
+    let fork = rng.fork();
     world
         .platform()
         .spawn()

@@ -42,7 +42,8 @@ fn infer_replay_gaps(world: &World, partition: usize, report: &OpenReport) {
 /// After a read error, recovery cannot prove that a drain was torn. It seals the segment with the
 /// tear, and quarantines the journal's copies of the batches in it.
 fn infer_torn_drains(world: &World, partition: usize) {
-    let (disk, quarantine) = (world.sim.disk(), partition_dir(partition).join(QUARANTINE_DIR));
+    let disk = world.sim.disk();
+    let quarantine = partition_dir(partition).join(QUARANTINE_DIR);
     let mut sealed = files_with_first_offsets(world, partition, FileKind::Log);
     sealed.sort_unstable();
     sealed.pop();
@@ -53,7 +54,8 @@ fn infer_torn_drains(world: &World, partition: usize) {
         }
         let copies = disk.contents(&copy).unwrap_or_default();
         let Ok((first, _)) = UnverifiedBatch::split_first(&copies) else { continue };
-        let (offset, time) = (first.header().base_offset, first.header().base_timestamp);
+        let offset = first.header().base_offset;
+        let time = first.header().base_timestamp;
         // Other copies follow a torn write of the journal, and never became part of the log.
         if let Some((segment, path)) = sealed.iter().rfind(|(segment, _)| *segment <= offset)
             && oracle.known_batch_timestamps().contains(&time)

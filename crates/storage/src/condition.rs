@@ -195,8 +195,10 @@ impl Condition {
     #[rustfmt::skip]
     fn rules(self) -> ConditionRules {
         use Remedy::{Operator, Reopen, Retry};
-        let (ok, no) = (Verdict::Proceed, Verdict::Fail(self));
-        let (read, next) = (Verdict::Wait(Event::BucketRead), Verdict::Wait(Event::Replaced));
+        let ok = Verdict::Proceed;
+        let no = Verdict::Fail(self);
+        let read = Verdict::Wait(Event::BucketRead);
+        let next = Verdict::Wait(Event::Replaced);
         let (verdicts, remedy) = match self {
             //                                          Long Confirm Accept       Main-        Hand
             //                        Append Poll Fetch Read Loss    Loss   Trim  tain  Backup Over  Ready Retain

@@ -72,7 +72,8 @@ impl LogConfig {
         within("segment_size", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
         if !self.segment_bytes.is_multiple_of(512) {
             let down = self.segment_bytes / 512 * 512;
-            let (option, value) = ("segment_size (a multiple of 512)", self.segment_bytes);
+            let option = "segment_size (a multiple of 512)";
+            let value = self.segment_bytes;
             return Err(ConfigError { option, value, min: down, max: down + 512 });
         }
         let messages = u64::from(self.messages_required_to_save);

@@ -116,7 +116,8 @@ pub(crate) async fn wait_for_either(
     one: impl Future<Output = ()>,
     other: impl Future<Output = ()>,
 ) {
-    let (mut one, mut other) = (pin!(one), pin!(other));
+    let mut one = pin!(one);
+    let mut other = pin!(other);
     poll_fn(|cx| match poll_out_of_line(one.as_mut(), cx) {
         Poll::Pending => poll_out_of_line(other.as_mut(), cx),
         done => done,
@@ -239,7 +240,8 @@ mod tests {
         let count = Arc::new(WakeCounter(AtomicUsize::new(0)));
         let waker = Waker::from(Arc::clone(&count));
         let mut cx = Context::from_waker(&waker);
-        let (mut kept, mut dropped) = (pin!(signal.wait()), Box::pin(signal.wait()));
+        let mut kept = pin!(signal.wait());
+        let mut dropped = Box::pin(signal.wait());
         assert!(kept.as_mut().poll(&mut cx).is_pending());
         assert!(dropped.as_mut().poll(&mut cx).is_pending());
         drop(dropped);

@@ -44,7 +44,8 @@ impl Help {
 
     /// The help of `program` and of all its commands, at every depth.
     pub fn of_all_commands(program: &str) -> Vec<Help> {
-        let (mut all, mut pending) = (Vec::new(), vec![String::new()]);
+        let mut all = Vec::new();
+        let mut pending = vec![String::new()];
         while let Some(command) = pending.pop() {
             let help = Help::of(program, &command);
             assert!(help.options.iter().any(|it| it == "--help"), "{help:?}");

@@ -21,8 +21,8 @@ pub fn isolate_test_and_check_is_child(test_name: &str) -> bool {
         .env(IS_CHILD_ENV, "1")
         .output()
         .expect("the test binary starts");
-    let (out, err) =
-        (String::from_utf8_lossy(&child.stdout), String::from_utf8_lossy(&child.stderr));
+    let out = String::from_utf8_lossy(&child.stdout);
+    let err = String::from_utf8_lossy(&child.stderr);
     assert!(child.status.success() && out.contains(" 1 passed"), "{out}{err}");
     false
 }

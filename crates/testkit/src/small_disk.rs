@@ -109,7 +109,8 @@ pub fn mount_with_sector_size(
     mib: u64,
     sector: u32,
 ) -> (PathBuf, MountGuard) {
-    let (image, point) = (dir.join("image"), dir.join("disk"));
+    let image = dir.join("image");
+    let point = dir.join("disk");
     fs::create_dir_all(dir).expect("the target is writable");
     let file = File::create(&image).expect("the image can be created");
     file.set_len(mib << 20).expect("it is sparse");
@@ -126,8 +127,8 @@ pub fn mount_with_sector_size(
 
 /// Mounts a tmpfs under `dir`. Returns its mount point and guard.
 pub fn mount_tmpfs(dir: &Path, mib: u64) -> (PathBuf, MountGuard) {
-    let (point, mut mounted) =
-        (dir.join("disk"), MountGuard { mount_points_and_commands: Vec::new(), loop_device: None });
+    let point = dir.join("disk");
+    let mut mounted = MountGuard { mount_points_and_commands: Vec::new(), loop_device: None };
     mounted.mount(&["mount", "-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"], &point);
     (point, mounted)
 }

@@ -33,7 +33,8 @@ impl Terminal {
         let path = PathBuf::from(name.into_string().expect("UTF-8"));
         let device = File::options().write(true).open(&path).expect("opened");
         let received = Arc::<Mutex<Vec<u8>>>::default();
-        let (mut master, sink) = (File::from(master), Arc::clone(&received));
+        let mut master = File::from(master);
+        let sink = Arc::clone(&received);
         let reader = thread::spawn(move || {
             let mut chunk = [0; 4096];
             // Once the other end of the terminal is closed, a read fails with EIO.

@@ -83,7 +83,9 @@ impl Source {
 /// The indices of the first and last token of the next item's body. For an item without a body,
 /// both are its semicolon. Braces inside parentheses or brackets are not part of the body.
 fn item_body_token_range(tokens: &[Token<'_>], from: usize) -> Option<(usize, usize)> {
-    let (mut nested, mut braces, mut begin) = (0i32, 0i32, None);
+    let mut nested = 0i32;
+    let mut braces = 0i32;
+    let mut begin = None;
     for (i, token) in tokens.iter().enumerate().skip(from) {
         match token.text {
             "(" | "[" if begin.is_none() => nested += 1,
@@ -117,7 +119,8 @@ fn is_cfg_test(tokens: &[Token<'_>]) -> bool {
 }
 
 fn tokens(code: &str) -> Vec<Token<'_>> {
-    let (mut found, mut at) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut at = 0;
     while let Some(first) = code[at..].chars().next() {
         let len = if is_identifier_char(first) {
             code[at..].find(|c| !is_identifier_char(c)).unwrap_or(code.len() - at)
@@ -207,7 +210,8 @@ fn quoted_len(quoted: &str, quote: char) -> Option<usize> {
 /// The length of a block comment, which may be nested. An unterminated comment extends to the end
 /// of the text.
 fn block_comment_len(rest: &str) -> usize {
-    let (mut depth, mut at) = (0, 0);
+    let mut depth = 0;
+    let mut at = 0;
     while at < rest.len() {
         let here = &rest.as_bytes()[at..];
         if here.starts_with(b"/*") {

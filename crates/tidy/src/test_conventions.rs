@@ -93,7 +93,8 @@ fn lines_with_test_sleeps(source: &Source) -> Vec<usize> {
     let is_all_test = path.contains("/tests/")
         || path.ends_with("/tests.rs")
         || path.starts_with("crates/testkit/");
-    let (tokens, non_test_code) = (source.tokens(), source.without_test_items());
+    let tokens = source.tokens();
+    let non_test_code = source.without_test_items();
     let is_test = |token: &Token<'_>| {
         is_all_test
             || non_test_code.code_without_comments_or_literals.as_bytes()[token.byte_position]

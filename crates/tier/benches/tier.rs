@@ -64,7 +64,8 @@ fn main() {
 
 fn print_median_and_range(name: &str, mut ratios: Vec<f64>) {
     ratios.sort_by(f64::total_cmp);
-    let (least, most) = (ratios[0], ratios[ratios.len() - 1]);
+    let least = ratios[0];
+    let most = ratios[ratios.len() - 1];
     println!("{name}: median {:.2} ({least:.2} to {most:.2})", ratios[ratios.len() / 2]);
 }
 
@@ -134,8 +135,8 @@ impl Bench {
 
     /// Polls 1 MiB at a time. If `should_verify` is set, it also checks every payload.
     fn poll_batches(&self, client: &Client, batches: std::ops::Range<u64>, should_verify: bool) {
-        let (mut next, end) =
-            (batches.start * MESSAGES_PER_BATCH, batches.end * MESSAGES_PER_BATCH);
+        let mut next = batches.start * MESSAGES_PER_BATCH;
+        let end = batches.end * MESSAGES_PER_BATCH;
         while next < end {
             let poll = Poll::offset(next).max_messages((end - next) as u32).max_bytes(1 << 20);
             let records = match client.poll(PARTITION, poll).wait() {
@@ -161,7 +162,8 @@ impl Bench {
     /// Measures memory while a topic ten times its local limit is written and read back, by one
     /// reader and by many.
     fn measure_memory(&self) {
-        let (dir, prefix) = (temp_dir(), fastrand::u64(..));
+        let dir = temp_dir();
+        let prefix = fastrand::u64(..);
         let tier = || Some(self.tier(&self.s3_endpoint, prefix).local_bytes(SEGMENT_BYTES));
         let (mut engine, mut client) = open_engine(dir.path(), tier());
         let tenths = || (0..10).map(|tenth| tenth * BATCHES / 10..(tenth + 1) * BATCHES / 10);
@@ -182,8 +184,8 @@ impl Bench {
         for readers in [16, 160, 1_600] {
             engine.close_blocking().unwrap();
             (engine, client) = open_engine(dir.path(), tier());
-            let (client, run) =
-                (&client, |reader| reader * evicted / readers..(reader + 1) * evicted / readers);
+            let client = &client;
+            let run = |reader| reader * evicted / readers..(reader + 1) * evicted / readers;
             let took = time_in_seconds(|| {
                 std::thread::scope(|scope| {
                     (0..readers).for_each(|reader| {
@@ -192,8 +194,8 @@ impl Bench {
                 });
             });
             let TierStats { fetched_bytes, served_bytes, .. } = stats(client);
-            let (ratio, rate) =
-                (fetched_bytes as f64 / served_bytes as f64, served_bytes as f64 / took / 1e6);
+            let ratio = fetched_bytes as f64 / served_bytes as f64;
+            let rate = served_bytes as f64 / took / 1e6;
             println!(
                 "{readers} readers: {ratio:.3} bytes fetched per byte, {rate:.0} MB/s, {} MiB",
                 resident_mib()

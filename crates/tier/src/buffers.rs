@@ -21,7 +21,8 @@ impl BufferPool {
         if !POOLED_BUFFER_SIZE_RANGE.contains(&len) {
             return Vec::with_capacity(len);
         }
-        let (mut idle, capacity) = (self.idle_buffers(), len.next_multiple_of(CAPACITY_STEP_BYTES));
+        let mut idle = self.idle_buffers();
+        let capacity = len.next_multiple_of(CAPACITY_STEP_BYTES);
         match idle.iter().rposition(|buffer| buffer.capacity() == capacity) {
             Some(at) => idle.remove(at),
             None => Vec::with_capacity(capacity),

@@ -70,9 +70,11 @@ impl Downloader {
 
     /// Reads the body of `object`.
     pub(crate) async fn read_body(&self, path: &Path, object: GetResult) -> Result<Bytes, Error> {
-        let (range, e_tag) = (object.range.clone(), object.meta.e_tag.clone());
+        let range = object.range.clone();
+        let e_tag = object.meta.e_tag.clone();
         let len = (range.end - range.start) as usize;
-        let (mut buffer, mut body) = (self.buffers.take(len), object.into_stream());
+        let mut buffer = self.buffers.take(len);
+        let mut body = object.into_stream();
         let mut stall = INITIAL_STALL_TIMEOUT;
         loop {
             match timeout(stall, body.try_next()).await {

@@ -45,7 +45,8 @@ pub(crate) fn build_client(
     let mut builder = AmazonS3Builder::new().with_client_options(options).with_retry(retry);
     let mut secrets = Vec::new();
     for (name, value) in variables.iter().filter(|(name, _)| name.starts_with("AWS_")) {
-        let (key, value) = (name.to_ascii_lowercase().parse::<Key>(), value.trim());
+        let key = name.to_ascii_lowercase().parse::<Key>();
+        let value = value.trim();
         let Some(key) = key.ok().filter(|_| !value.is_empty()) else { continue };
         // If the URL requests an IAM role, skip static access keys, because the client would prefer
         // them to the role.

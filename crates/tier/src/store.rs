@@ -151,18 +151,16 @@ impl Store {
             .enable_all()
             .max_blocking_threads(2 * (READS_IN_FLIGHT_MAX + WRITES_IN_FLIGHT_MAX))
             .thread_name("corelog-tier");
-        let (runtime, (stop, stopped)) =
-            (builder.build().map_err(failed)?, tokio::sync::oneshot::channel());
+        let runtime = builder.build().map_err(failed)?;
+        let (stop, stopped) = tokio::sync::oneshot::channel();
         let handle = runtime.handle().clone();
         let run = move || {
             let _ = runtime.block_on(stopped);
             runtime.shutdown_background();
         };
         thread::Builder::new().name("corelog-tier".to_owned()).spawn(run).map_err(failed)?;
-        let (read_permits, write_permits) = (
-            Semaphore::new(READS_IN_FLIGHT_MAX).into(),
-            Semaphore::new(WRITES_IN_FLIGHT_MAX).into(),
-        );
+        let read_permits = Semaphore::new(READS_IN_FLIGHT_MAX).into();
+        let write_permits = Semaphore::new(WRITES_IN_FLIGHT_MAX).into();
         let window = Arc::new(UploadCongestionWindow::new());
         Ok(Store {
             inner: Arc::new(StoreInner {
@@ -195,8 +193,9 @@ impl Store {
             write_permits
         });
         let window = Arc::clone(&self.inner.upload_window);
-        let ((done, result), backend, key) =
-            (oneshot::channel(), Arc::clone(backend), key.to_owned());
+        let (done, result) = oneshot::channel();
+        let backend = Arc::clone(backend);
+        let key = key.to_owned();
         runtime.spawn(async move {
             let failed = |error| backend.store_error(verb, &key, &error);
             let timeout_error = || Err(failed(generic_error("timed out")));
@@ -276,8 +275,8 @@ impl ObjectStore for Store {
     }
 
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
-        let (expected, transfer) =
-            (expected.cloned(), RequestKindAndBytes::Other(bytes.len() as u64));
+        let expected = expected.cloned();
+        let transfer = RequestKindAndBytes::Other(bytes.len() as u64);
         self.spawn_request("write", key, transfer, async |backend, key| {
             backend.put_if_version_matches(&key, bytes, expected).await
         })
@@ -290,7 +289,8 @@ impl ObjectStore for Store {
             RequestKindAndBytes::Other(0),
             async |backend, key| backend.start_multipart_upload(&key).await,
         );
-        let (store, key) = (self.clone(), key.to_owned());
+        let store = self.clone();
+        let key = key.to_owned();
         Box::pin(async move {
             Ok(Box::new(PartUploader::new(store, key, begun.await?)) as Box<dyn Upload>)
         })
@@ -361,7 +361,8 @@ mod tests {
                 "key",
                 RequestKindAndBytes::Upload(0),
                 async move |_, _| {
-                    let (mut count, changed) = (running.0.lock().unwrap(), &running.1);
+                    let mut count = running.0.lock().unwrap();
+                    let changed = &running.1;
                     *count += 1;
                     changed.notify_all();
                     Ok(*changed

@@ -28,7 +28,8 @@ pub(super) fn open(
     class: WorkloadClass,
     workload: Workload,
 ) -> Result<Box<dyn Log>, BoxError> {
-    let (path, is_durable) = (dir.join("file"), class.is_durable());
+    let path = dir.join("file");
+    let is_durable = class.is_durable();
     let mut file = File::create_new(&path)?;
     if is_durable {
         super::require_dsync(dir)?;
@@ -69,7 +70,8 @@ impl Log for PlainFileBaseline {
 }
 
 pub(super) fn read(dir: &Path, class: WorkloadClass, sink: RecordSink<'_>) -> Result<(), BoxError> {
-    let (bytes, mut at) = (fs::read(dir.join("file"))?, 0);
+    let bytes = fs::read(dir.join("file"))?;
+    let mut at = 0;
     while at < bytes.len() {
         let batch = UnverifiedBatch::split_first(&bytes[at..])?.0.verify()?;
         batch.frames().try_for_each(|frame| sink(frame.payload()))?;

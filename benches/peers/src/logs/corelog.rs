@@ -84,7 +84,8 @@ pub(super) fn open(
         (_, WorkloadClass::PipelinedSmall) => PIPELINED_APPENDS_IN_FLIGHT,
         _ => 1,
     };
-    let (is_on_shard, in_flight) = (kind == LogKind::CorelogOnShard, Mutex::default());
+    let is_on_shard = kind == LogKind::CorelogOnShard;
+    let in_flight = Mutex::default();
     Ok(Box::new(CorelogAdapter {
         engine,
         client,

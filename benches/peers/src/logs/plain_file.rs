@@ -34,7 +34,8 @@ pub(super) fn with_padded_copy<T>(
 ) -> T {
     MAPPING.with_borrow_mut(|mapping| {
         let start = mapping.as_ptr().align_offset(BUFFER_BYTES);
-        let (buffer, mut filled) = (&mut mapping[start..][..len], 0);
+        let buffer = &mut mapping[start..][..len];
+        let mut filled = 0;
         for part in parts {
             buffer[filled..][..part.len()].copy_from_slice(part);
             filled += part.len();

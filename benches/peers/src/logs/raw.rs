@@ -40,7 +40,8 @@ pub(super) fn open(
     workload: Workload,
     is_direct: bool,
 ) -> Result<Box<dyn Log>, BoxError> {
-    let (path, batch_bytes) = (dir.join("file"), bytes_per_batch(workload, is_direct));
+    let path = dir.join("file");
+    let batch_bytes = bytes_per_batch(workload, is_direct);
     let mut file = File::create_new(&path)?;
     if is_direct {
         let open = |flags| OpenOptions::new().write(true).custom_flags(flags).open(&path);

@@ -61,7 +61,8 @@ impl SegmentFixture {
         sent: Option<&SentBatchCounts>,
         has_retention: bool,
     ) -> Result<PhaseStats, RunError> {
-        let (interrupt, live) = (Interrupt::default(), LiveCounters::default());
+        let interrupt = Interrupt::default();
+        let live = LiveCounters::default();
         let content = &self.content;
         let context = RoundContext {
             content,

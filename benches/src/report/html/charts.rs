@@ -92,7 +92,9 @@ fn throughput_step_line(round: &Value, round_start: f64) -> XyPoints {
 /// Returns the throughput lines of the engine and of the raw I/O baseline for a phase. The rounds
 /// are concatenated, omitting the time spent on baselines and other phases.
 fn engine_and_baseline_throughput_lines(phase: &PhaseView<'_>) -> [XyPoints; 2] {
-    let (mut engine, mut baselines, mut round_start) = (Vec::new(), Vec::new(), 0.0);
+    let mut engine = Vec::new();
+    let mut baselines = Vec::new();
+    let mut round_start = 0.0;
     let baseline_key =
         if phase.is_sustained() { "/ceiling_with_sync_mb_per_s" } else { "/ceiling" };
     for round in phase.rounds() {
@@ -147,8 +149,8 @@ pub(super) fn baseline_percent_per_round_chart(phases: &[PhaseView<'_>]) -> Opti
             true => ("/with_sync_mb_per_s", "/ceiling_with_sync_mb_per_s"),
             false => ("/engine", "/ceiling"),
         };
-        let (engine, raw_io) =
-            (number_at_json_pointer(round, engine)?, number_at_json_pointer(round, raw_io)?);
+        let engine = number_at_json_pointer(round, engine)?;
+        let raw_io = number_at_json_pointer(round, raw_io)?;
         let lower_is_better = phase.json["figure"]["lower_is_better"].as_bool()?;
         let share = stats::fraction_of_baseline_speed(engine, raw_io, lower_is_better);
         share.is_finite().then_some(share * 100.0)
@@ -221,7 +223,8 @@ pub(super) fn latency_chart(run: &Value, phases: &[PhaseView<'_>]) -> Option<Str
         .map(|point| nines_in_percentile(point.0))
         .fold(1.0, f64::max);
     let us = || curves.iter().flat_map(|(_, _, points)| points).map(|point| point.1);
-    let (low, high) = (us().fold(f64::INFINITY, f64::min), us().fold(0.0, f64::max));
+    let low = us().fold(f64::INFINITY, f64::min);
+    let high = us().fold(0.0, f64::max);
     if curves.is_empty() {
         return None;
     }

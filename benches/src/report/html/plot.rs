@@ -55,7 +55,8 @@ impl Axis {
         let last = (high.log10().ceil() as i32).max(first + 1);
         let decades = (first..=last).map(|power| 10_f64.powi(power));
         let ticks = decades.map(|at| (at, quantity_html(Some(at), "us"))).collect();
-        let (low, high) = (10_f64.powi(first), 10_f64.powi(last));
+        let low = 10_f64.powi(first);
+        let high = 10_f64.powi(last);
         Axis {
             title: title.to_owned(),
             low,
@@ -81,7 +82,8 @@ impl Axis {
     /// the range are clamped.
     fn relative_position(&self, value: f64) -> f64 {
         let on = |value: f64| if self.is_logarithmic { value.max(1e-300).log10() } else { value };
-        let (low, high) = (on(self.low), on(self.high));
+        let low = on(self.low);
+        let high = on(self.high);
         ((on(value) - low) / (high - low)).clamp(0.0, 1.0)
     }
 }
@@ -166,7 +168,8 @@ impl Plot {
              aria-label=\"{}\">\n",
             escape(description)
         );
-        let (right, bottom) = (WIDTH - RIGHT_MARGIN, HEIGHT - BOTTOM_MARGIN);
+        let right = WIDTH - RIGHT_MARGIN;
+        let bottom = HEIGHT - BOTTOM_MARGIN;
         for (value, label) in &self.y_axis.tick_values_and_labels {
             let (_, y) = self.svg_coordinates((self.x_axis.low, *value));
             let _ = writeln!(

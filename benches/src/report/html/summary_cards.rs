@@ -68,7 +68,8 @@ fn render_detail_card(run: &Value, phase: &PhaseView<'_>) -> String {
     let PhaseView { name, json, .. } = phase;
     let unit = string_at_json_pointer(json, "/figure/unit");
     let summary = PhaseSummary::from_run_json(run, name);
-    let (synced, burst) = (summary.with_sync.as_ref(), unsynced_rate_label_prefix(name));
+    let synced = summary.with_sync.as_ref();
+    let burst = unsynced_rate_label_prefix(name);
     let mut card = format!("<div class=\"card\"><h3>{}</h3>\n", escape(name));
     let compared = |prefix: &str, share: &BaselineComparison, baseline: &str| {
         format!(
@@ -91,8 +92,8 @@ fn render_detail_card(run: &Value, phase: &PhaseView<'_>) -> String {
         card += &compared(&rate.unwrap_or_default(), raw, "raw speed");
     }
     if let Some(matched) = &summary.matched {
-        let (share, rate) =
-            (format_percent(matched.fraction), quantity_html(Some(matched.baseline), unit));
+        let share = format_percent(matched.fraction);
+        let rate = quantity_html(Some(matched.baseline), unit);
         let _ = writeln!(card, "<p>{burst}{share} of matched ({rate})</p>");
     }
     if let Some(resource) = json["limit"]["resource"].as_str() {

@@ -173,7 +173,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         engine_bytes: u64,
         synced_once: f64,
     ) -> Result<Option<SameSyncRateBaseline>, RunError> {
-        let (settings, raw_io_bytes) = (self.settings, self.baseline_bytes);
+        let settings = self.settings;
+        let raw_io_bytes = self.baseline_bytes;
         if engine_bytes == 0 || settings.preset.has_multiple_runs() || self.interrupt.is_raised() {
             return Ok(None);
         }
@@ -222,8 +223,9 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             on_measurement_start: Some(start_accounting),
             ..self.producer_load()
         };
-        let (barrier, times, is_over) =
-            (StartBarrier::new(&load), SendTimes::default(), AtomicBool::new(false));
+        let barrier = StartBarrier::new(&load);
+        let times = SendTimes::default();
+        let is_over = AtomicBool::new(false);
         let before = sent.clone();
         let follow = |start_position, consumers| ConsumerSetup {
             start_position,
@@ -234,7 +236,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             send_times: &times,
             producers_done: &is_over,
         };
-        let (tail, catch_up) = (self.settings.tail_consumers, self.settings.catch_up_consumers);
+        let tail = self.settings.tail_consumers;
+        let catch_up = self.settings.catch_up_consumers;
         thread::scope(|scope| {
             let consumer_threads =
                 [(StartPosition::LogTail, tail), (StartPosition::FirstMessage, catch_up)].map(
@@ -255,7 +258,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                 Some(thread) => thread.join().expect("a consumer panicked"),
                 None => Ok(None),
             });
-            let (append, mut tail) = (append?, tail?);
+            let append = append?;
+            let mut tail = tail?;
             if let Some(tail) = &mut tail {
                 tail.extend_end_to(append.start() + append.elapsed());
             }

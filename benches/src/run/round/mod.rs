@@ -139,8 +139,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             || {
                 self.measure_usage(Some(engine), |start_accounting| {
                     start_accounting();
-                    let (partitions, consumers) =
-                        (settings.partitions, settings.poll_phase_consumers);
+                    let partitions = settings.partitions;
+                    let consumers = settings.poll_phase_consumers;
                     let has_retention = settings.log.has_retention();
                     poll::poll_and_verify_partitions(
                         engine,
@@ -256,7 +256,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         engine: Option<&O::Engine>,
         phase: impl FnOnce(StartUsageMeterFn<'_>) -> Result<T, RunError>,
     ) -> Result<(T, ResourceUsage), RunError> {
-        let (begun, dir) = (OnceLock::new(), self.work_dir.path());
+        let begun = OnceLock::new();
+        let dir = self.work_dir.path();
         let syncs = || engine.and_then(Engine::sync_count);
         let journal = || engine.and_then(Engine::journal_usage);
         let start_accounting = || {

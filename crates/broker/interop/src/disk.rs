@@ -37,7 +37,8 @@ pub struct SimulatedDisk {
 impl SimulatedDisk {
     /// Creates a file system in an image file next to `point`, and mounts it on `point`.
     pub fn new(point: &Path) -> Result<SimulatedDisk, String> {
-        let (image, fuse) = (point.with_extension("img"), point.with_extension("fuse"));
+        let image = point.with_extension("img");
+        let fuse = point.with_extension("fuse");
         for directory in [point, &fuse] {
             fs::create_dir_all(directory).unwrap();
         }

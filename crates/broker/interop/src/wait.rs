@@ -16,7 +16,8 @@ pub async fn until_async<T: Debug>(
 ) -> T {
     let began = Instant::now();
     loop {
-        let (waited, seen) = (began.elapsed(), observe().await);
+        let waited = began.elapsed();
+        let seen = observe().await;
         if accept(&seen) {
             return seen;
         }

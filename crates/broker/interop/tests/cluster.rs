@@ -60,8 +60,11 @@ async fn a_client_of_a_follower_finds_the_leader(transport: Transport) {
         leaders.map(|node| format!("{}:{}", node.ip, node.endpoints.tcp)).collect();
     assert_eq!((nodes.len(), leaders), (3, vec![leader]));
 
-    let (stream, topic, me) = (id("shop"), id("orders"), Consumer::new(id("me")));
-    let (to, next) = (Partitioning::partition_id(0), PollingStrategy::next());
+    let stream = id("shop");
+    let topic = id("orders");
+    let me = Consumer::new(id("me"));
+    let to = Partitioning::partition_id(0);
+    let next = PollingStrategy::next();
     client.send_messages(&stream, &topic, &to, &mut messages(&["a", "b"])).await.unwrap();
     // Polls with auto-commit and offset writes use a second connection, which the SDK routes
     // itself.
@@ -81,8 +84,8 @@ async fn a_client_of_a_follower_finds_the_leader(transport: Transport) {
 async fn a_producer_and_a_group_survive_a_kill(transport: Transport) {
     const MESSAGE_COUNT: usize = 200;
     let mut shop = ClusterWithTopic::open(transport, 2).await;
-    let (sending, receiving) =
-        (shop.follower().root_client().await, shop.follower().root_client().await);
+    let sending = shop.follower().root_client().await;
+    let receiving = shop.follower().root_client().await;
     let producer = sending.producer("shop", "orders").unwrap();
     let producer = producer.partitioning(Partitioning::balanced()).build();
     producer.init().await.unwrap();

@@ -32,7 +32,8 @@ async fn partitions_per_member(client: &IggyClient) -> Vec<Vec<u32>> {
 async fn partitions_are_rebalanced_when_one_of_three_members_leaves() {
     let broker = Broker::start();
     let a = create_group(&broker, 4).await;
-    let (b, c) = (broker.client().await, broker.client().await);
+    let b = broker.client().await;
+    let c = broker.client().await;
     for client in [&a, &b, &c] {
         join_group(client).await;
     }
@@ -46,7 +47,8 @@ async fn nothing_is_lost_or_seen_twice_when_a_member_leaves(transport: Transport
     const MESSAGES_PER_PARTITION: u64 = 20;
     let broker = Broker::start_with_transport(transport);
     let a = create_group(&broker, 3).await;
-    let (b, c) = (broker.client().await, broker.client().await);
+    let b = broker.client().await;
+    let c = broker.client().await;
     for client in [&a, &b, &c] {
         join_group(client).await;
     }
@@ -86,7 +88,9 @@ async fn nothing_is_lost_or_seen_twice_when_a_member_leaves(transport: Transport
 
 /// Polls one message with auto-commit from the member's next assigned partition.
 async fn poll_next(client: &IggyClient) -> PolledMessages {
-    let (stream, topic, group) = (id("shop"), id("orders"), Consumer::group(id("g")));
+    let stream = id("shop");
+    let topic = id("orders");
+    let group = Consumer::group(id("g"));
     let next = PollingStrategy::next();
     client.poll_messages(&stream, &topic, None, &group, &next, 1, true).await.unwrap()
 }

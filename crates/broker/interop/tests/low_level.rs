@@ -25,7 +25,8 @@ async fn poll(
     consumer: &Consumer,
     strategy: PollingStrategy,
 ) -> PolledMessages {
-    let (stream, topic) = (id("shop"), id("orders"));
+    let stream = id("shop");
+    let topic = id("orders");
     let polled =
         client.poll_messages(&stream, &topic, PARTITION, consumer, &strategy, 10, false).await;
     polled.unwrap()

@@ -21,7 +21,8 @@ async fn only_an_existing_token_logs_in(transport: Transport) {
     let broker = Broker::start_with_transport(transport);
     let root = broker.client().await;
     let create = |name| root.create_personal_access_token(name, IggyExpiry::NeverExpire);
-    let (kept, deleted) = (create("kept").await.unwrap(), create("deleted").await.unwrap());
+    let kept = create("kept").await.unwrap();
+    let deleted = create("deleted").await.unwrap();
     root.delete_personal_access_token("deleted").await.unwrap();
     broker.run_python("tokens", &[&kept.token, &deleted.token]);
 }

@@ -11,7 +11,8 @@ over_tcp_and_tls!(a_large_batch_comes_back_unchanged);
 async fn a_large_batch_comes_back_unchanged(transport: Transport) {
     let broker = Broker::start_with_transport(transport);
     let client = broker.client().await;
-    let (stream, topic) = (id("shop"), id("orders"));
+    let stream = id("shop");
+    let topic = id("orders");
     client.create_stream("shop").await.unwrap();
     let options = TopicCreateOptions { partitions_count: Some(1), ..TopicCreateOptions::default() };
     client.create_topic(&stream, "orders", &options).await.unwrap();
@@ -24,7 +25,8 @@ async fn a_large_batch_comes_back_unchanged(transport: Transport) {
     let to = Partitioning::partition_id(0);
     client.send_messages(&stream, &topic, &to, &mut batch).await.unwrap();
 
-    let (me, mut next) = (Consumer::new(id("me")), 0);
+    let me = Consumer::new(id("me"));
+    let mut next = 0;
     while next < payloads.len() {
         let from = PollingStrategy::offset(next as u64);
         let polled = client.poll_messages(&stream, &topic, Some(0), &me, &from, 100, false).await;

@@ -99,8 +99,12 @@ impl LoadGenerator {
     }
 
     async fn run_request_round(&mut self) {
-        let (client, number, s) = (&self.client, self.completed_rounds, id("s"));
-        let (to, text, me) = (Partitioning::partition_id(0), payload(number), Consumer::default());
+        let client = &self.client;
+        let number = self.completed_rounds;
+        let s = id("s");
+        let to = Partitioning::partition_id(0);
+        let text = payload(number);
+        let me = Consumer::default();
         // A stored offset of 0 protects the first batch from deletion only if the batch has a
         // second, unconsumed message.
         let batch = vec![text.as_str(); if number == 0 { 2 } else { 1 }];
@@ -132,7 +136,9 @@ impl LoadGenerator {
     }
 
     async fn poll_offsets_and_payloads(&self, topic: &str, offset: u64) -> Vec<(u64, String)> {
-        let (s, topic, me) = (id("s"), id(topic), Consumer::default());
+        let s = id("s");
+        let topic = id(topic);
+        let me = Consumer::default();
         let from = PollingStrategy::offset(offset);
         let poll =
             async || self.client.poll_messages(&s, &topic, Some(0), &me, &from, 50, false).await;
@@ -140,7 +146,9 @@ impl LoadGenerator {
     }
 
     async fn audit_stored_data(&self) {
-        let (client, s, me) = (&self.client, id("s"), Consumer::default());
+        let client = &self.client;
+        let s = id("s");
+        let me = Consumer::default();
         for (topic, stored) in
             TOPICS_KEEPING_ALL_MESSAGES.into_iter().zip([self.completed_rounds - 1, 0])
         {
@@ -195,8 +203,8 @@ fn select_release(link: &Path, release: &str) {
 impl MixedVersionCluster {
     /// Makes the client audit all data, and returns the leader.
     fn audit_data_and_find_leader(&self) -> usize {
-        let (leader, (done, audited)) =
-            (self.cluster.await_ready_leader().unwrap(), mpsc::channel());
+        let leader = self.cluster.await_ready_leader().unwrap();
+        let (done, audited) = mpsc::channel();
         self.audit_requests.send(done).unwrap();
         let rounds = audited.recv_timeout(TIMEOUT).expect("the audit failed, or nothing expires");
         println!("{:?}, node {leader} leads: {rounds} rounds are intact", self.release_by_node);
@@ -252,7 +260,8 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     select_release(&link, OLD_BROKER_VAR);
     let mut cluster = Cluster::new(link.to_str().unwrap(), &directory, Transport::Tcp);
     cluster.start_and_form(&BROKER_ARGS).unwrap();
-    let (endpoint, (audits, requests)) = (cluster.endpoint(0), mpsc::channel());
+    let endpoint = cluster.endpoint(0);
+    let (audits, requests) = mpsc::channel();
     let load = std::thread::spawn(|| LoadGenerator::run(endpoint, requests));
     let mut mixed = MixedVersionCluster {
         cluster,

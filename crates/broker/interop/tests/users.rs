@@ -51,7 +51,8 @@ async fn a_user_can_be_created_updated_and_deleted(transport: Transport) {
 
     drop((root, ada));
     broker.kill_and_restart();
-    let (root, endpoint) = (broker.client().await, broker.endpoint());
+    let root = broker.client().await;
+    let endpoint = broker.endpoint();
     assert!(root.get_user(&id("ada")).await.unwrap().is_none());
     let kept = root.get_user(&id("grace")).await.unwrap().unwrap();
     assert_eq!((kept.id, kept.created_at), (created.id, created.created_at));
@@ -74,7 +75,8 @@ async fn send_and_get_error_code(client: &IggyClient, topic: &str, text: &str) -
 }
 
 async fn poll(client: &IggyClient, topic: &str) -> Result<Vec<String>, u32> {
-    let (me, from) = (Consumer::new(id("me")), PollingStrategy::first());
+    let me = Consumer::new(id("me"));
+    let from = PollingStrategy::first();
     let polled = client.poll_messages(&id("shop"), &id(topic), Some(0), &me, &from, 9, false).await;
     let polled = polled.map_err(|error| error.as_code())?;
     Ok(offsets_and_payloads(&polled).into_iter().map(|(_, text)| text).collect())

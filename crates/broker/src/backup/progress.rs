@@ -111,7 +111,8 @@ pub(crate) fn watch_engine(client: Client, measure: fn(&Client) -> Measurement) 
 
 /// Shows how many partitions an engine has opened.
 pub(crate) fn report_opening(opening: OpenProgress) -> ControlFlow<()> {
-    let (done, total) = (opening.done, opening.partitions);
+    let done = opening.done;
+    let total = opening.partitions;
     progress::report(Amount::Items { done, total, name: "partitions opened" });
     ControlFlow::Continue(())
 }

@@ -66,7 +66,8 @@ impl ControlServer {
     ) -> io::Result<ControlServer> {
         let path = std::path::absolute(shared.data_dir.join(socket::FILE_NAME))?;
         let listener = Arc::new(socket::bind(&shared.data_dir)?);
-        let ((stop, stopped), (running, ended)) = (mpsc::channel(), oneshot::channel());
+        let (stop, stopped) = mpsc::channel();
+        let (running, ended) = oneshot::channel();
         let server = ControlServer {
             listener: Arc::clone(&listener),
             path,
@@ -127,7 +128,8 @@ impl ControlContext {
                 "too many commands are waiting; retry when they have finished",
             ));
         }
-        let (context, peer) = (Arc::clone(self), peer.try_clone()?);
+        let context = Arc::clone(self);
+        let peer = peer.try_clone()?;
         let wait = move || reply(&context).map(|reply| socket::send(&peer, &reply));
         thread::Builder::new().name("broker-command".to_owned()).spawn(wait).map(drop)
     }
@@ -182,9 +184,11 @@ impl ControlContext {
             Err(error) => return refuse(&peer, error),
         };
         let peer = Arc::new(peer);
-        let (context, waiting) = (Arc::clone(self), Arc::clone(&peer));
+        let context = Arc::clone(self);
+        let waiting = Arc::clone(&peer);
         let spawned = thread::Builder::new().name("broker-backup".to_owned()).spawn(move || {
-            let (events, began) = (&context.shared.events, Instant::now());
+            let events = &context.shared.events;
+            let began = Instant::now();
             events.log_backup_started(&request.destination);
             let SharedState { cluster, data_dir: data, tier, .. } = &*context.shared;
             let outcome =

@@ -203,7 +203,9 @@ pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<ControlCommand> 
     if user != 0 && user != rustix::process::geteuid().as_raw() {
         return Err(io::Error::other(format!("uid {user} is neither the broker's user nor root")));
     }
-    let (began, mut request, mut chunk) = (Instant::now(), Vec::new(), [0; 1024]);
+    let began = Instant::now();
+    let mut request = Vec::new();
+    let mut chunk = [0; 1024];
     loop {
         let left = IO_TIMEOUT.saturating_sub(began.elapsed());
         if left.is_zero() {

@@ -58,7 +58,9 @@ fn parse(text: &str) -> Result<Vec<FileEntry>, (usize, String)> {
     pairs.sort_unstable_by_key(|(key, _)| key.span().start);
     let mut entries: Vec<FileEntry> = Vec::new();
     for (key, value) in pairs {
-        let (line, key, value) = (line_at(key.span().start), key.get_ref(), value.get_ref());
+        let line = line_at(key.span().start);
+        let key = key.get_ref();
+        let value = value.get_ref();
         let option = options::option_index_of(&canonical_key(key))
             .ok_or_else(|| (line, unknown_key_message(key, value)))?;
         if let Some(first) = entries.iter().find(|entry| entry.option_index == option) {

@@ -31,7 +31,8 @@ impl CommandLine {
         let args = add_explicit_switch_values(args);
         let mut program = clap_command::parser().try_get_matches_from(args)?;
         let mut subcommand = program.remove_subcommand();
-        let (mut path, mut levels) = (Vec::new(), vec![program]);
+        let mut path = Vec::new();
+        let mut levels = vec![program];
         while let Some((name, mut matches)) = subcommand {
             subcommand = matches.remove_subcommand();
             path.push(name);
@@ -65,7 +66,8 @@ impl CommandLine {
     /// Returns the output of the `completions` or `man` subcommand, or `None` for any other
     /// command.
     fn render_completions_or_man_page(&self) -> Result<Option<String>, clap::Error> {
-        let (matches, tree) = (self.command_matches(), clap_command::documented_tree);
+        let matches = self.command_matches();
+        let tree = clap_command::documented_tree;
         match self.command.full_name {
             "completions" => {
                 Ok(matches.get_one("shell").map(|it| completions::script(tree(), *it)))

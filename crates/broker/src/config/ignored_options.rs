@@ -44,7 +44,8 @@ pub(super) fn warnings(command: &Subcommand, settings: &Settings) -> Vec<String>
 /// Returns a warning for each option that is set although its feature is off. Default values cause
 /// no warning, because a file that `print-config` wrote lists them all.
 fn disabled_feature_warnings(settings: &Settings) -> Vec<String> {
-    let (defaults, rules) = (defaults(), feature_rules(&settings.broker));
+    let defaults = defaults();
+    let rules = feature_rules(&settings.broker);
     let chosen = OPTIONS.iter().zip(&settings.option_sources).filter(|(option, source)| {
         **source == OptionSource::CommandLine
             || (option.to_toml)(settings) != (option.to_toml)(&defaults)

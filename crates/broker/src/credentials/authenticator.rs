@@ -105,7 +105,8 @@ impl Authenticator {
         password: &[u8],
     ) -> Result<bool, ThrottleReason> {
         check_rate_limit(&self.rate_limiter, from)?;
-        let (stored, password) = (stored.map(str::to_owned), password.to_vec());
+        let stored = stored.map(str::to_owned);
+        let password = password.to_vec();
         self.submit(move |worker| worker.verify_password(from, stored.as_deref(), &password))
             .await?
     }
@@ -120,7 +121,8 @@ impl Authenticator {
         &self,
         job: impl FnOnce(&mut HashWorker) -> T + Send + 'static,
     ) -> Result<T, ThrottleReason> {
-        let ((sender, receiver), began) = (oneshot::channel(), Instant::now());
+        let (sender, receiver) = oneshot::channel();
+        let began = Instant::now();
         let job = move |worker: &mut HashWorker| {
             if !sender.is_closed() && began.elapsed() < QUEUE_TIMEOUT {
                 let _ = sender.send(job(worker));

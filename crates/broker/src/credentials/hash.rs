@@ -78,8 +78,9 @@ fn hash_with_defaults(
     salt: &[u8],
     memory: &mut Vec<Block>,
 ) -> password_hash::Result<PasswordHash> {
-    let (algorithm, version, params) =
-        (Algorithm::default(), Version::default(), Params::default());
+    let algorithm = Algorithm::default();
+    let version = Version::default();
+    let params = Params::default();
     let shown = ParamsString::try_from(&params)?;
     let hash = compute_hash(algorithm, version, params, (password, salt), memory)?;
     Ok(PasswordHash {
@@ -128,7 +129,8 @@ mod tests {
     #[test]
     fn a_hash_is_salted_and_matches_only_its_password() {
         let mut hasher = Hasher::default();
-        let (one, other) = (hasher.hash(b"secret").unwrap(), hasher.hash(b"secret").unwrap());
+        let one = hasher.hash(b"secret").unwrap();
+        let other = hasher.hash(b"secret").unwrap();
         assert_ne!(one, other);
         assert!(one.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{one}");
         // Each computation reuses the memory of the previous one, whose contents must not matter.

@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn failed_logins_are_rate_limited_per_address() {
-        let (mut failures, now) = (LoginRateLimiter::new(6), Instant::now());
+        let mut failures = LoginRateLimiter::new(6);
+        let now = Instant::now();
         let at = |secs| now + Duration::from_secs(secs);
         for _ in 0..6 {
             assert!(failures.allows(v4(1), now));
@@ -108,7 +109,8 @@ mod tests {
 
     #[test]
     fn ipv6_is_limited_per_64_bit_prefix_and_ipv4_per_address() {
-        let (mut failures, now) = (LoginRateLimiter::new(1), Instant::now());
+        let mut failures = LoginRateLimiter::new(1);
+        let now = Instant::now();
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         failures.record_failure(ip("2001:db8::1"), now);
         failures.record_failure(ip("::ffff:10.0.0.1"), now);
@@ -125,7 +127,8 @@ mod tests {
     /// The addresses with the most outstanding failures are retained.
     #[test]
     fn the_number_of_tracked_addresses_is_bounded() {
-        let (mut failures, now) = (LoginRateLimiter::new(2), Instant::now());
+        let mut failures = LoginRateLimiter::new(2);
+        let now = Instant::now();
         failures.record_failure(v4(0), now);
         failures.record_failure(v4(0), now);
         for number in 1..TRACKED_ADDRESSES_MAX as u32 + 100 {

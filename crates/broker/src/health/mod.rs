@@ -123,7 +123,8 @@ impl Health {
                 }
                 Verdict::Fail(why) => why.to_string(),
             };
-            let (dir, end) = (directory(id), partition.watermarks.appended());
+            let dir = directory(id);
+            let end = partition.watermarks.appended();
             Some(format!("{id} in {}, at offset {end}: {why}", dir.display()))
         });
         reasons.extend(failed.chain(blocked).take(REPORTED_PARTITIONS_MAX));

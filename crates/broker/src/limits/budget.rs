@@ -53,7 +53,8 @@ struct AcquireFuture {
 
 impl MemoryBudget {
     pub(crate) fn new(max: usize, stats: Arc<BudgetStats>) -> Rc<MemoryBudget> {
-        let (used, provisional_bytes) = (Cell::default(), Cell::default());
+        let used = Cell::default();
+        let provisional_bytes = Cell::default();
         Rc::new(MemoryBudget {
             capacity_bytes: max,
             used_bytes: used,
@@ -211,7 +212,8 @@ mod tests {
     #[test]
     fn a_request_above_the_capacity_is_granted_only_while_no_bytes_are_in_use() {
         let budget = budget(100);
-        let (one, two) = (try_acquire(&budget, 60).unwrap(), try_acquire(&budget, 40).unwrap());
+        let one = try_acquire(&budget, 60).unwrap();
+        let two = try_acquire(&budget, 40).unwrap();
         assert!(try_acquire(&budget, 1).is_none() && try_acquire(&budget, 0).is_none());
         drop(one);
         assert!(try_acquire(&budget, 61).is_none());

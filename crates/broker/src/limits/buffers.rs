@@ -138,7 +138,8 @@ mod tests {
         len: usize,
         byte: u8,
     ) -> (u8, Bytes, RequestBodyReservation<'_>) {
-        let (mut memory, mut before) = (block_on(poll_once(buffers.reserve(len))).unwrap(), 0);
+        let mut memory = block_on(poll_once(buffers.reserve(len))).unwrap();
+        let mut before = 0;
         let body = block_on(memory.fill(async |buffer| {
             before = buffer[0];
             buffer.fill(byte);

@@ -30,8 +30,8 @@ pub(crate) struct TrackedConnection {
 impl ConnectionTracker {
     /// Starts tracking a new connection.
     pub(crate) fn track(self: &Rc<Self>) -> TrackedConnection {
-        let (number, activity) =
-            (self.next_connection_id.get(), Rc::new(ConnectionActivity::default()));
+        let number = self.next_connection_id.get();
+        let activity = Rc::new(ConnectionActivity::default());
         self.next_connection_id.set(number + 1);
         let timers = ConnectionTimers::new(activity.snapshot(), Instant::now());
         self.connections_by_id.borrow_mut().insert(number, (Rc::clone(&activity), timers));
@@ -114,7 +114,8 @@ mod tests {
     #[test]
     fn shutdown_closes_idle_connections_and_lets_busy_ones_finish() {
         let tracker = Rc::new(ConnectionTracker::default());
-        let (idle, busy) = (tracker.track(), tracker.track());
+        let idle = tracker.track();
+        let busy = tracker.track();
         busy.activity().record_received(1);
         tracker.begin_shutdown();
         assert_eq!(

@@ -27,7 +27,8 @@ impl HeapTrimmer {
     pub(crate) fn start(threshold: usize) -> io::Result<HeapTrimmer> {
         let (_stop, stopped) = channel();
         thread::Builder::new().name("broker-memory".to_owned()).spawn(move || {
-            let (mut lowest, mut pause) = (0, Duration::ZERO);
+            let mut lowest = 0;
+            let mut pause = Duration::ZERO;
             while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 let resident = resident_bytes();
                 lowest = resident.min(lowest);

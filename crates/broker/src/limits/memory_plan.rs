@@ -86,7 +86,8 @@ impl MemoryPlan {
         shards: usize,
         tier: Option<&Tier>,
     ) -> PlannedBudgets {
-        let (default, mut changes) = (ClientsMay::default(), Vec::new());
+        let default = ClientsMay::default();
+        let mut changes = Vec::new();
         let is_default = |name: &str, value: usize, default: usize| {
             value == default && !config.explicitly_set_options.contains(&name)
         };
@@ -116,7 +117,8 @@ impl MemoryPlan {
                 set(name, value, scaled);
             }
         }
-        let (mut poll_bytes, replies) = (engine.poll_bytes, limits.reply_memory / shards);
+        let mut poll_bytes = engine.poll_bytes;
+        let replies = limits.reply_memory / shards;
         let wanted = match is_default("engine_poll_bytes", poll_bytes, Limits::default().poll_bytes)
         {
             true => (replies / CONCURRENT_POLLS_PER_SHARD).max(POLL_BYTES_MIN).min(poll_bytes),
@@ -174,7 +176,8 @@ mod tests {
         let plan = MemoryPlan::new(config, &machine, None);
         machine.memory_bytes = plan.engine_bytes;
         let shards = config.shards.unwrap_or(machine.shards(64));
-        let (mut limits, engine) = (config.clients.clone(), machine.fit(Limits::default(), shards));
+        let mut limits = config.clients.clone();
+        let engine = machine.fit(Limits::default(), shards);
         let shortage = plan.compute_budgets(config, &mut limits, &engine, shards, None).shortage;
         (limits, shortage)
     }

@@ -120,7 +120,8 @@ impl ClientsMay {
     /// Subtracts the file descriptors for connections from `machine`. Returns a message if the
     /// connection limit had to be reduced.
     pub(crate) fn reserve_descriptors(&mut self, machine: &mut Resources) -> Option<String> {
-        let (wanted, max) = (self.connections, machine.open_files / 2);
+        let wanted = self.connections;
+        let max = machine.open_files / 2;
         self.connections = wanted.min(max);
         machine.open_files -= self.connections;
         (wanted > max).then(|| format!("reduced connections from {wanted} to {max}"))

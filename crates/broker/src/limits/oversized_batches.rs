@@ -225,8 +225,8 @@ mod tests {
     #[test]
     fn a_hung_poll_loses_its_reservation_after_the_timeout() {
         let budget = OversizedBatchBudget::new(200, Some(10));
-        let (mut claim, mut hung) =
-            (poll_reservation_for(&budget, 100), std::future::pending::<()>());
+        let mut claim = poll_reservation_for(&budget, 100);
+        let mut hung = std::future::pending::<()>();
         let mut poll =
             Box::pin(claim.hold_until_done_or_timeout(Pin::new(&mut hung), |_| yield_now()));
         for free in [0, 200] {
@@ -237,7 +237,8 @@ mod tests {
 
     #[test]
     fn memory_stays_reserved_after_a_poll_only_if_the_reply_is_oversized() {
-        let (budget, stats) = (OversizedBatchBudget::new(200, Some(10)), BudgetStats::default());
+        let budget = OversizedBatchBudget::new(200, Some(10));
+        let stats = BudgetStats::default();
         assert!(poll_reservation_for(&budget, 10).permit.is_none());
         let mut short = [Bytes::from(vec![0; 10])];
         budget.release_or_attach_to_reply(poll_reservation_for(&budget, 100), &mut short);

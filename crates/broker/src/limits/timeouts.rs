@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn time_spent_waiting_for_the_broker_does_not_count_towards_the_handshake_timeout() {
-        let (now, handshaking) = (Instant::now(), snapshot(ConnectionPhase::Handshaking));
+        let now = Instant::now();
+        let handshaking = snapshot(ConnectionPhase::Handshaking);
         let mut timers = ConnectionTimers::new(handshaking, now);
         let mut check = |observed, secs| {
             timers.check_timeouts(observed, now + Duration::from_secs(secs), &limits(), NO_PRESSURE)
@@ -170,10 +171,9 @@ mod tests {
 
     #[test]
     fn a_login_timeout_during_the_handshake_is_reported_as_a_handshake_timeout() {
-        let (now, accepted) = (
-            Instant::now(),
-            ActivitySnapshot { is_unauthenticated: true, ..snapshot(ConnectionPhase::Idle) },
-        );
+        let now = Instant::now();
+        let accepted =
+            ActivitySnapshot { is_unauthenticated: true, ..snapshot(ConnectionPhase::Idle) };
         let client_limits = ClientsMay { login_timeout: Duration::from_secs(3), ..limits() };
         let mut timers = ConnectionTimers::new(accepted, now);
         let mut check = |observed, secs| {

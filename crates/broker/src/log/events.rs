@@ -145,7 +145,8 @@ impl EventLogger {
         command: &'static str,
         on: Option<Resolved>,
     ) {
-        let (stream, topic) = (on.map(|on| on.stream.id), on.and_then(|on| Some(on.topic?.id)));
+        let stream = on.map(|on| on.stream.id);
+        let topic = on.and_then(|on| Some(on.topic?.id));
         log_event!(self, permission_denied, WARN, { %peer, user, command, stream, topic, },
             "the user lacks the permission, or its login was revoked");
     }

@@ -78,7 +78,9 @@ impl FormattedFields {
         };
         // An error only means that the value was truncated.
         let _ = write!(escaped, "{value}");
-        let (value, name, others) = (escaped.out, field.name(), &mut self.key_value_pairs);
+        let value = escaped.out;
+        let name = field.name();
+        let others = &mut self.key_value_pairs;
         if name == "message" {
             self.message = value;
             return;
@@ -93,7 +95,8 @@ impl FormattedFields {
     }
 
     fn push_number(&mut self, field: &Field, value: &dyn fmt::Display) {
-        let (name, others) = (field.name(), &mut self.key_value_pairs);
+        let name = field.name();
+        let others = &mut self.key_value_pairs;
         let written = match self.format {
             LogFormat::Json => write!(others, r#","{name}":{value}"#),
             // Omit the usual `suppressed=0` from text lines.

@@ -83,7 +83,8 @@ mod tests {
             assert!(tracing::enabled!(target: "t", tracing::Level::INFO), "INFO is enabled");
             assert!(!tracing::enabled!(target: "t", tracing::Level::DEBUG));
             let sdk = "evil\"\n\u{1b}[2J\\";
-            let (peer, suppressed) = ("127.0.0.1:1", 0_u64);
+            let peer = "127.0.0.1:1";
+            let suppressed = 0_u64;
             warn!(name: "loud", target: "t", { sdk, peer, no = 7_u64, suppressed }, "it is so");
             warn!(name: "long", target: "t", { name = "x".repeat(9999) }, "cut");
         });

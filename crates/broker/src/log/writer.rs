@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn a_blocked_output_drops_lines_instead_of_blocking_the_logger() {
-        let ((go, go_receiver), (lines, read)) = (channel(), channel());
+        let (go, go_receiver) = channel();
+        let (lines, read) = channel();
         let writer =
             LogWriter::start(BlockedOutput { unblock_receiver: go_receiver, lines }).unwrap();
         for number in 0..10 * QUEUE_CAPACITY {
@@ -134,7 +135,8 @@ mod tests {
 
     #[test]
     fn a_flush_waits_for_earlier_lines() {
-        let ((go, go_receiver), (lines, read)) = (channel(), channel());
+        let (go, go_receiver) = channel();
+        let (lines, read) = channel();
         let writer =
             LogWriter::start(BlockedOutput { unblock_receiver: go_receiver, lines }).unwrap();
         writer.enqueue("last words\n".to_owned());

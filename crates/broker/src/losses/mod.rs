@@ -96,8 +96,8 @@ pub fn resolve_losses(
         };
         // Accepted losses are already durable, so this command does not fail if a partition does
         // not close cleanly.
-        let (began, result) =
-            (Instant::now(), list_and_accept_losses(options, send_request, &print, &confirm, ""));
+        let began = Instant::now();
+        let result = list_and_accept_losses(options, send_request, &print, &confirm, "");
         if result.is_err() && options.time_limit().is_some_and(|limit| began.elapsed() >= limit) {
             // A blocking close would wait for the requests that have timed out.
             drop(engine.close());
@@ -114,7 +114,8 @@ fn list_and_accept_losses(
     confirm: &dyn Fn() -> bool,
     restart_advice: &str,
 ) -> Result<(), LossError> {
-    let (began, timeout) = (Instant::now(), options.time_limit());
+    let began = Instant::now();
+    let timeout = options.time_limit();
     let mut rows = match send_request(Request::List { reads_all: options.full, timeout }) {
         Reply::Listed(rows) => rows,
         other => return Err(loss_error(failure_reason(other))),

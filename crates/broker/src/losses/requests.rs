@@ -90,7 +90,8 @@ fn accept_and_replicate_losses(
     losses: &[(String, String)],
     timeout: Option<Duration>,
 ) -> Result<Vec<Reply>, Box<dyn Error>> {
-    let (is_member, mut decisions) = (is_member(data), Vec::new());
+    let is_member = is_member(data);
+    let mut decisions = Vec::new();
     for (id, evidence) in losses {
         decisions.push(Decision { id: id.parse()?, evidence: Some(evidence.clone()) });
     }
@@ -153,9 +154,11 @@ fn loss_row(client: &Client, loss: &Loss, is_member: bool) -> LossRow {
 
 fn describe_loss(client: &Client, loss: &Loss, is_member: bool) -> String {
     let Loss { id, offsets, cause, tried, .. } = loss;
-    let (catalog, is_open_ended) = (client.catalog(), offsets.end == u64::MAX);
+    let catalog = client.catalog();
+    let is_open_ended = offsets.end == u64::MAX;
     let location = loss.partition.and_then(|id| {
-        let (stream, topic) = (catalog.stream(id.stream)?, catalog.topic(id.stream, id.topic)?);
+        let stream = catalog.stream(id.stream)?;
+        let topic = catalog.topic(id.stream, id.topic)?;
         Some(format!(
             "stream {:?}, topic {:?}, partition {}",
             stream.name, topic.name, id.partition

@@ -197,7 +197,8 @@ async fn run_request_loop<'a>(
         let mut request = Request::decode(header);
         let body_len = len - HEADER_LEN;
         let mut body = Bytes::new();
-        let (mut permit, mut reserved) = (None, None);
+        let mut permit = None;
+        let mut reserved = None;
         if body_len > UNBUDGETED_BODY_BYTES_MAX && session.user().is_none() {
             socket.skip(body_len).await?;
             // The body was discarded, so skip its checksum. No response to an unauthenticated

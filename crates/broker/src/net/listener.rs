@@ -191,7 +191,8 @@ fn spawn_connection(
     socket: Socket,
     session: Session,
 ) {
-    let (task_server, peer) = (Rc::clone(server), session.peer);
+    let task_server = Rc::clone(server);
+    let peer = session.peer;
     server.shard.spawn(async move {
         let exit =
             connection::serve_connection(&task_server, tracked.activity(), socket, session).await;
@@ -205,7 +206,8 @@ fn record_exit(
     peer: SocketAddr,
     exit: Result<ConnectionExit, ConnectionError>,
 ) {
-    let (counters, events) = (server.counters(), &server.shared.events);
+    let counters = server.counters();
+    let events = &server.shared.events;
     match &exit {
         Ok(ConnectionExit::Migrated) => {}
         Ok(ConnectionExit::Closed) => counters.record_connection_closed(Ok(())),

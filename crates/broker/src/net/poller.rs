@@ -80,7 +80,8 @@ impl SocketPoller {
     /// No file descriptor is available.
     pub(crate) fn start(shard: &ShardContext) -> io::Result<Rc<SocketPoller>> {
         let poller = SocketPoller::new()?;
-        let (context, task_poller) = (shard.clone(), Rc::clone(&poller));
+        let context = shard.clone();
+        let task_poller = Rc::clone(&poller);
         shard.spawn(async move { task_poller.run(&context).await });
         Ok(poller)
     }

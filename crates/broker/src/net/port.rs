@@ -60,7 +60,8 @@ mod tests {
     #[test]
     fn only_one_of_two_brokers_that_start_together_gets_the_port() {
         let one = BoundPort::bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let (address, other) = (one.address, BoundPort::bind(one.address).unwrap());
+        let address = one.address;
+        let other = BoundPort::bind(one.address).unwrap();
         let _sockets = one.listen(3).unwrap();
         assert_eq!(other.listen(3).unwrap_err().kind(), io::ErrorKind::AddrInUse);
         assert!(BoundPort::bind(address).is_err());

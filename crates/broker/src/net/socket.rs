@@ -93,8 +93,10 @@ impl Socket {
         config: Arc<ServerConfig>,
         permits: &Rc<MemoryBudget>,
     ) -> io::Result<bool> {
-        let (tcp, tls) = (&self.tcp, self.tls.insert(Box::new(TlsStream::new(config)?)));
-        let (mut has_begun, mut has_responded) = (false, false);
+        let tcp = &self.tcp;
+        let tls = self.tls.insert(Box::new(TlsStream::new(config)?));
+        let mut has_begun = false;
+        let mut has_responded = false;
         while tls.is_handshaking() {
             if tcp.receive_into_spare_capacity(tls.prepare_receive_buffer(1)).await? == 0 {
                 let closed = || io::Error::other("the client closed the connection");
@@ -271,7 +273,8 @@ impl Socket {
     /// # Errors
     /// A socket error. Not cancel-safe, because part of a frame may have been sent.
     pub(crate) async fn send(&mut self, views: Vec<Bytes>) -> io::Result<()> {
-        let (mut views, mut encrypted) = (views.into_iter(), 0);
+        let mut views = views.into_iter();
+        let mut encrypted = 0;
         let mut window: Vec<Bytes> = Vec::with_capacity(BUFFERS_PER_SEND_MAX.min(views.len()));
         loop {
             window.extend(views.by_ref().take(BUFFERS_PER_SEND_MAX - window.len()));

@@ -154,7 +154,8 @@ fn run_accept_loop(inner: &Arc<MetricsServerState>) {
             _ if inner.is_stopped.load(Ordering::Acquire) => return,
             Ok((socket, _)) => {
                 threads.retain(|thread| !thread.is_finished());
-                let (socket, inner) = (Arc::new(socket), Arc::clone(inner));
+                let socket = Arc::new(socket);
+                let inner = Arc::clone(inner);
                 // A failure affects only this client.
                 let work = move || drop(handle_connection(&socket, &inner));
                 match (threads.len() < CONNECTION_THREADS_MAX)
@@ -204,7 +205,8 @@ fn read_request(
     mut socket: &TcpStream,
     deadline: Instant,
 ) -> io::Result<Result<HttpRequest, &'static str>> {
-    let (mut head, mut len) = ([0; REQUEST_BYTES_MAX], 0);
+    let mut head = [0; REQUEST_BYTES_MAX];
+    let mut len = 0;
     while len < REQUEST_BYTES_MAX {
         socket.set_read_timeout(Some(time_left(deadline)?))?;
         match socket.read(&mut head[len..])? {
@@ -321,7 +323,8 @@ impl RunningBroker {
     /// omitted, and likewise for the disks. The other series matter most while a shard is stuck,
     /// and a failed scrape would report the broker as down.
     fn render_metrics(&self) -> String {
-        let (began, partition_stats) = (Instant::now(), self.client.known_figures());
+        let began = Instant::now();
+        let partition_stats = self.client.known_figures();
         let volumes = self.disks.measure();
         let stats = self.stats().inspect_err(|why| self.shared.events.log_scrape_failed(why)).ok();
         let time_left = || STATS_TIMEOUT.saturating_sub(began.elapsed());
@@ -329,7 +332,8 @@ impl RunningBroker {
             block_on_with_timeout(time_left(), partition_stats).and_then(Result::ok);
         let volumes = block_on_with_timeout(time_left(), volumes).and_then(Result::ok);
         let engine = stats.as_ref().map(|stats| lock(&self.engine_metrics).render(stats));
-        let (families, catalog) = (MetricFamilies::default(), self.client.catalog());
+        let families = MetricFamilies::default();
+        let catalog = self.client.catalog();
         disks::set_disk_metrics(&families, &volumes.unwrap_or_default());
         lock(&self.topics).update_and_export(
             &families,
@@ -351,7 +355,8 @@ fn block_on_with_timeout<T>(time: Duration, future: impl Future<Output = T>) -> 
             self.0.unpark();
         }
     }
-    let (end, mut future) = (Instant::now() + time, pin!(future));
+    let end = Instant::now() + time;
+    let mut future = pin!(future);
     let waker = Waker::from(Arc::new(ThreadUnparkWaker(thread::current())));
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {

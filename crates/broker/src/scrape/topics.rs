@@ -222,7 +222,9 @@ impl TopicMetrics {
             let labels = [stream, topic, ("stream_name", names[0]), ("topic_name", names[1])];
             families.set(INFO, &labels, 1);
         };
-        let (mut other, mut without_size, mut without_traffic) = (TopicSize::default(), 0, 0);
+        let mut other = TopicSize::default();
+        let mut without_size = 0;
+        let mut without_traffic = 0;
         for (key, topic) in &self.topics {
             let ids = [key.stream, key.topic].map(|id| id.to_string());
             let labels = [("stream", &*ids[0]), ("topic", &*ids[1])];
@@ -274,7 +276,8 @@ mod tests {
     #[test]
     fn a_topic_that_becomes_busiest_gets_its_own_series_and_its_old_counts_stay_aggregated() {
         let keys = [0, 1].map(|topic| TopicKey { stream: 0, topic, created_us: 1 });
-        let (mut all, mut now) = (TopicMetrics::default(), Instant::now());
+        let mut all = TopicMetrics::default();
+        let mut now = Instant::now();
         all.topics.extend(keys.map(|key| (key, TopicMetricsEntry::default())));
         // The columns are: half-lives since the last scrape, each topic's new bytes, the topic that
         // is expected to have its own series, and the expected counters of both topics and of the

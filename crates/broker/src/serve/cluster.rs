@@ -64,7 +64,8 @@ async fn wait_for_leader_message(
     cluster: &Cluster,
     silence: Duration,
 ) -> bool {
-    let (began, mut has_heard) = (Instant::now(), false);
+    let began = Instant::now();
+    let mut has_heard = false;
     while !cluster.serves()
         && !has_heard
         && (began.elapsed() < LEADER_WAIT_MIN || has_heard_leader_within(cluster, silence))
@@ -140,7 +141,8 @@ pub(super) fn attach_consumer_session(
     body: &[u8],
 ) -> HandlerResult {
     let (chosen, rest) = body.split_first_chunk().ok_or(MalformedBody)?;
-    let (number, user) = (Reader::new(rest).u64()?, session.user().ok_or(NOT_ACCEPTED)?.id);
+    let number = Reader::new(rest).u64()?;
+    let user = session.user().ok_or(NOT_ACCEPTED)?.id;
     let client = login::user_scoped_client_id(user, u128::from_le_bytes(*chosen));
     // Refuse if the other session is not logged in on this node. The client then repeats its
     // routing query on its main connection.

@@ -48,7 +48,8 @@ async fn try_login(
     if !protocol::is_supported(version) {
         let why = "unsupported protocol version; use a client of protocol 0.11";
         server.shared.events.log_login_refused(session.peer, why);
-        let (max, min) = (protocol::VERSION, protocol::VERSION_MIN);
+        let max = protocol::VERSION;
+        let min = protocol::VERSION_MIN;
         return Response::EvictClient(ClientEvictionReason::UnsupportedVersion { max, min });
     }
     let authenticated = match secret {

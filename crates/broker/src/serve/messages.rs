@@ -68,8 +68,8 @@ pub(super) async fn send(
     if !is_metadata_len_exact || batch_message_count(&batch) != Some(messages) {
         return Err(Failure::InReplyHeader(Status::INVALID_COMMAND));
     }
-    let (key, traffic) =
-        (topic_metrics_key(server, partition), Traffic::from_send(messages, batch.len()));
+    let key = topic_metrics_key(server, partition);
+    let traffic = Traffic::from_send(messages, batch.len());
     if let Some(cluster) = &server.shared.cluster {
         let incarnation =
             cluster::authorized_partition_incarnation(server, permit, topic, partition)?;
@@ -156,8 +156,8 @@ pub(super) async fn poll(
     let Ok(command) = PollMessages::decode(body) else { return Ok(poll_response(0, 0, None)) };
     match command.consumer.kind {
         ConsumerKind::Consumer => {
-            let (consumer, shard) =
-                (server.remember_consumer(session, command.consumer.id), server.shard.pinned());
+            let consumer = server.remember_consumer(session, command.consumer.id);
+            let shard = server.shard.pinned();
             let partition = server.find_partition(command.topic, command.partition.unwrap_or(0));
             let partition = partition.map_err(Failure::InReplyHeader)?;
             permit.check_covers_topic(server, partition.stream, partition.topic)?;
@@ -245,7 +245,8 @@ async fn poll_partition(
     member: Member,
     partition: u32,
 ) -> HandlerResult {
-    let (group, shard) = (member.group, server.shard.pinned());
+    let group = member.group;
+    let shard = server.shard.pinned();
     let id = find_group_partition(server, group, partition)?;
     let Some(query) = build_poll(server, command, group.consumer()) else {
         return empty_poll_response(server, id).await;
@@ -301,7 +302,8 @@ async fn poll_within_memory_budget<E: PollErrorExt, F: Future<Output = Result<Re
     poll: impl Fn(usize) -> F,
 ) -> Result<Response, E> {
     let SharedState { oversized_batch_budget: oversized, client_limits, .. } = &*server.shared;
-    let (claim, key) = (&mut session.poll_reservation, topic_metrics_key(server, partition));
+    let claim = &mut session.poll_reservation;
+    let key = topic_metrics_key(server, partition);
     // The engine's limit on the batch size does not apply to a search by timestamp, so reserve
     // memory for a batch as large as the largest request frame.
     if command.strategy.kind == PollingKind::Timestamp

@@ -207,7 +207,8 @@ async fn handle_query(
     request: &Request,
     body: &Bytes,
 ) -> Response {
-    let (code, cluster) = (request.query_code, server.shared.cluster.as_ref());
+    let code = request.query_code;
+    let cluster = server.shared.cluster.as_ref();
     let Some(query) = Query::of(code).filter(|it| cluster.is_some() || !it.is_cluster_only())
     else {
         let is_known = is_replicated_operation_code(code);

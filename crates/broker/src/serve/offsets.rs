@@ -55,15 +55,14 @@ async fn store_or_delete_offset(
     path: &ConsumerOffsetPath<'_>,
     offset: Option<u64>,
 ) -> HandlerResult {
-    let (shard, groups) = (server.shard.pinned(), &server.groups);
+    let shard = server.shard.pinned();
+    let groups = &server.groups;
     let ConsumerOffsetTarget { partition, group, consumer } =
         resolve_target(server, path).ok_or(TARGET_NOT_FOUND)?;
     permit.check_covers_topic(server, partition.stream, partition.topic)?;
     let ack = if server.shared.cluster.is_some() { Ack::Appended } else { Ack::Durable };
-    let (number, replication) = (
-        partition.partition,
-        ConsumerOffsetReplicationGuard::new(server, partition, consumer, true),
-    );
+    let number = partition.partition;
+    let replication = ConsumerOffsetReplicationGuard::new(server, partition, consumer, true);
     let write_without_membership = || match offset {
         Some(offset) => shard.store_offset(partition, consumer, offset, ack),
         None => shard.delete_offset(partition, consumer, ack),
@@ -191,7 +190,8 @@ fn resolve_target(
 
 /// Whether the consumer exists. An individual consumer always does, because it need not be created.
 fn consumer_exists(server: &ShardServer, path: &ConsumerOffsetPath<'_>) -> bool {
-    let (topic, id) = (path.topic, path.consumer.id);
+    let topic = path.topic;
+    let id = path.consumer.id;
     match path.consumer.kind {
         ConsumerKind::Consumer => true,
         ConsumerKind::ConsumerGroup => server.router.group(topic.stream, topic.topic, id).is_some(),

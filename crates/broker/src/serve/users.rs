@@ -103,7 +103,8 @@ async fn change_password(server: &ShardServer, session: &Session, body: &[u8]) -
     let ChangePassword { user, current_password: current, new_password: new } =
         ChangePassword::decode(body)?;
     let user = find(server, session, user)?;
-    let (authenticator, from) = (&server.shared.authenticator, session.peer.ip());
+    let authenticator = &server.shared.authenticator;
+    let from = session.peer.ip();
     if !authenticator.verify(from, Some(&user.password), current).await? {
         server.shared.events.log_login_refused(session.peer, "wrong current password");
         return Err(status::from_user_change_error(&UserChangeError::WrongPassword));

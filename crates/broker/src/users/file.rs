@@ -58,7 +58,8 @@ pub(crate) fn encode(table: &UserTable) -> Vec<u8> {
 /// Loads the stored users, or only the root user if there is no file. The root user's password hash
 /// is left empty, because it is stored in a separate file.
 pub(crate) fn load(data: &Path) -> Result<UserTable, UsersFileError> {
-    let (path, mut bytes) = (data.join(NAME), Vec::new());
+    let path = data.join(NAME);
+    let mut bytes = Vec::new();
     let limit = 2 * BYTES_MAX as u64;
     let table = match File::open(&path).and_then(|file| file.take(limit).read_to_end(&mut bytes)) {
         Ok(_) => decode(&bytes),

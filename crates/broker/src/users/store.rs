@@ -79,8 +79,10 @@ impl UserStore {
         data: &Path,
         table: UserTable,
     ) -> io::Result<(UserStore, DataDirWriteGuard)> {
-        let (table, generation) = (ArcSwap::from_pointee(table), AtomicU64::new(0));
-        let (data, cluster) = (Mutex::new(Some(data.to_owned())), Mutex::default());
+        let table = ArcSwap::from_pointee(table);
+        let generation = AtomicU64::new(0);
+        let data = Mutex::new(Some(data.to_owned()));
+        let cluster = Mutex::default();
         let published =
             Arc::new(SharedUserTable { table, table_version: generation, data_dir: data, cluster });
         let (changes, waiting) = sync_channel(CHANGE_QUEUE_CAPACITY);

@@ -141,7 +141,8 @@ impl UserTable {
         &self,
         change: UserChange,
     ) -> Result<(UserTable, Arc<User>), UserChangeError> {
-        let (mut next_id, mut users) = (self.next_id, self.users_by_id.clone());
+        let mut next_id = self.next_id;
+        let mut users = self.users_by_id.clone();
         let user = match change {
             UserChange::Create(user) => {
                 self.check_name(&user.name, next_id)?;

@@ -90,7 +90,8 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
     client.execute(161, &join([&consumer, &1_u64.to_le_bytes(), &[1]])).expect_ok();
     create_user(&mut client, "alice", &[0]).expect_ok();
     let token = create_token(&mut client, "token", 0);
-    let (sent, is_done) = (AtomicU64::new(2), AtomicBool::new(false));
+    let sent = AtomicU64::new(2);
+    let is_done = AtomicBool::new(false);
     let (before, report) = thread::scope(|scope| {
         scope.spawn(|| {
             for offset in (2..10_000).take_while(|_| !is_done.load(Ordering::SeqCst)) {
@@ -230,7 +231,8 @@ fn a_backup_of_an_invalid_data_directory_creates_nothing() {
 fn an_interrupted_backup_fails_and_its_incomplete_copy_cannot_be_opened() {
     for is_killed in [true, false] {
         let dir = temp_dir();
-        let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
+        let data = dir.path().join("data");
+        let copy = dir.path().join("copy");
         let (program, mut client) = start_broker_with_messages(&data, 1);
         // This large sparse file takes long to copy, so the backup is still running during the
         // steps below.
@@ -280,7 +282,8 @@ fn bad_backup_requests_are_refused_and_a_backup_completes_after_its_client_disco
         (&[b'x'; 10_000], false, "longer than 4096 bytes"),
         (b"back", false, "no complete request within 2s"),
     ] {
-        let (mut peer, mut reply) = (request(bytes), Vec::new());
+        let mut peer = request(bytes);
+        let mut reply = Vec::new();
         if is_closed {
             peer.shutdown(Shutdown::Write).unwrap();
         }

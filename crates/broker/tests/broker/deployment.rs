@@ -231,7 +231,8 @@ fn clients_of_other_protocols_are_disconnected_at_once_and_logged() {
         (b"GET /ready HTTP/1.1\r\n\r\n", 0, "HTTP"),
         (b"\0\0\0\x0a\0\x12\0\0\0\0\0\x01\0\0", 0, "Kafka"),
     ] {
-        let (mut client, mut reply) = (Client::connect(address), Vec::new());
+        let mut client = Client::connect(address);
+        let mut reply = Vec::new();
         let peer = client.socket().local_addr().unwrap().to_string();
         client.send_raw(bytes);
         client.socket().read_to_end(&mut reply).unwrap();

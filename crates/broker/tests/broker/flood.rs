@@ -97,7 +97,8 @@ fn short_lived_connections_leak_no_memory_or_descriptors() {
         process.http().await_metric_value("corelog_broker_connections_ended_total", ended);
     };
     connect_and_close(200);
-    let (memory, files) = (proc_status_kib(&process, "VmRSS"), open_descriptor_count(&process));
+    let memory = proc_status_kib(&process, "VmRSS");
+    let files = open_descriptor_count(&process);
     connect_and_close(CONNECTIONS);
     let grown = proc_status_kib(&process, "VmRSS").saturating_sub(memory);
     assert!(grown < 16 << 10, "{grown} KiB more than before");

@@ -127,7 +127,8 @@ fn mutated_frame(
 /// Sends groups of random frames, each followed by a ping, and reads replies until the ping's reply
 /// arrives.
 fn send_mutated_frames(client: &mut Client, seed: u64) {
-    let (mut random, requests) = (Rng::with_seed(seed), valid_operations_codes_and_bodies());
+    let mut random = Rng::with_seed(seed);
+    let requests = valid_operations_codes_and_bodies();
     for run in 0..(FRAMES_PER_CLIENT / PIPELINE_DEPTH) as u64 {
         let mut bytes = Vec::new();
         for _ in 0..PIPELINE_DEPTH {

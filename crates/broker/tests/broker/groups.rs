@@ -37,7 +37,8 @@ fn partitions_are_rebalanced_as_members_join_and_leave() {
     assert_eq!(assigned_partitions(&mut a), None, "no member yet");
     a.execute(148, &encoded_group_path()).expect_ok();
     assert_eq!(assigned_partitions(&mut a), Some(vec![0, 1, 2, 3]));
-    let (mut b, mut c) = (broker.log_in(), broker.log_in());
+    let mut b = broker.log_in();
+    let mut c = broker.log_in();
     b.execute(148, &encoded_group_path()).expect_ok();
     b.execute(148, &encoded_group_path()).expect_ok();
     assert_eq!(
@@ -72,8 +73,8 @@ fn only_the_assigned_member_can_poll_and_commit_in_a_partition() {
     }
     a.execute(148, &encoded_group_path()).expect_ok();
     b.execute(148, &encoded_group_path()).expect_ok();
-    let (own, other) =
-        (assigned_partitions(&mut a).unwrap()[0], assigned_partitions(&mut b).unwrap()[0]);
+    let own = assigned_partitions(&mut a).unwrap()[0];
+    let other = assigned_partitions(&mut b).unwrap()[0];
     let poll = |client: &mut Client, partition, from| {
         parse_poll(
             &client

@@ -255,7 +255,8 @@ fn a_flood_of_pings_does_not_starve_other_clients() {
     let broker = TestBroker::start();
     let flood = broker.connect();
     let pings = flood.encode_frame(2, 1, &[]).repeat(256);
-    let (mut out, mut back) = (flood.socket(), flood.socket());
+    let mut out = flood.socket();
+    let mut back = flood.socket();
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {

@@ -262,8 +262,8 @@ fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
 fn accepting_the_loss_of_a_missing_journal_does_not_cover_a_damaged_one_found_later() {
     let (_dir, data) = temp_data_dir();
     drop(RunningBroker::start_with_drained_journal(&data, 3));
-    let (file, losses) =
-        (data.join("journal/0.journal"), launcher_without_args().flags("losses --data").arg(&data));
+    let file = data.join("journal/0.journal");
+    let losses = launcher_without_args().flags("losses --data").arg(&data);
     let accept = launcher_without_args().flags("losses --accept all --yes --data").arg(&data);
     fs::remove_file(&file).unwrap();
     let running = RunningBroker::start(&data, JOURNAL_FLAGS);
@@ -366,8 +366,8 @@ fn auto_mode_starts_a_journal_under_load_and_is_the_default_for_every_data_direc
                 && !data.join("journal").exists()
         );
 
-        let (mut running, mut rounds) =
-            (RunningBroker::start(&data, &format!("{second} --journal-bytes 8MiB")), 1);
+        let mut running = RunningBroker::start(&data, &format!("{second} --journal-bytes 8MiB"));
+        let mut rounds = 1;
         assert!(!running.http.scrape().contains("corelog_journal_active"));
         // The journal starts only at a sustained rate of writes, so send at a steady pace.
         let began = Instant::now();

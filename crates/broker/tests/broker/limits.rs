@@ -45,8 +45,9 @@ fn assert_closed(client: &mut Client) {
 fn an_idle_connection_is_closed_and_an_active_one_is_not() {
     let broker = start_with_limits(|limits| limits.idle_timeout = 4 * SHORT_TIMEOUT);
     // The active client connects first, so without its requests it would time out first.
-    let (mut last_request_at, mut active, mut silent) =
-        (Instant::now(), broker.log_in(), broker.log_in());
+    let mut last_request_at = Instant::now();
+    let mut active = broker.log_in();
+    let mut silent = broker.log_in();
     let mut keep_active = || {
         let previous = std::mem::replace(&mut last_request_at, Instant::now());
         if active.try_query(201, &[]).is_err() {
@@ -156,7 +157,8 @@ fn large_frames_wait_for_memory_and_small_ones_do_not() {
     create_test_topic(&mut small, 1, &[]);
     let batch = encode_batch(&[&"x".repeat(900_000)]);
     let body = encode_send(&partition_selector(0), 1, &batch);
-    let (mut first, mut second) = (broker.log_in(), broker.log_in());
+    let mut first = broker.log_in();
+    let mut second = broker.log_in();
     let frame = first.encode_frame(160, 0, &body);
     first.send_raw(&frame[..frame.len() - 1]);
     broker.http().await_metric(FRAME_MEMORY_METRIC, |bytes| bytes > 0.0);
@@ -234,7 +236,8 @@ fn replies_never_exceed_the_reply_memory_limit() {
         let polls = client.encode_frame(2, 100, &body).repeat(16);
         client.send_raw(&polls);
     }
-    let (http, mut samples) = (broker.http(), 0);
+    let http = broker.http();
+    let mut samples = 0;
     http.await_metric(REPLY_MEMORY_WAITS_METRIC, |waits| waits > 0.0);
     http.await_metric(REPLY_MEMORY_METRIC, |bytes| {
         assert!(bytes <= f64::from(1 << 20), "{bytes}");

@@ -34,8 +34,9 @@ fn start_with_memory_limit(data: &Path, flags: &str) -> Process {
 /// a restart. Each producer sends `batches` batches of `bytes` to its own partition, after one
 /// short message.
 fn run_load_and_check_peak_memory(flags: &str, clients: u32, batches: u64, bytes: usize) {
-    let (data, short, long) =
-        (temp_dir(), encode_batch(&["short"]), encode_batch(&[&"x".repeat(bytes)]));
+    let data = temp_dir();
+    let short = encode_batch(&["short"]);
+    let long = encode_batch(&[&"x".repeat(bytes)]);
     let produce = &|mut client: Client, partition| {
         for batch in std::iter::once(&short).chain((0..batches).map(|_| &long)) {
             let frame =
@@ -144,7 +145,8 @@ fn a_client_stalled_in_a_large_request_is_disconnected_only_if_a_poll_needs_its_
     create_test_topic(&mut broker.log_in(), 1, &[]);
     send(&mut broker.log_in(), &partition_selector(0), &[&"x".repeat(LARGE_MESSAGE_BYTES)]);
     broker.restart();
-    let (mut consumer, mut stalled) = (broker.log_in(), broker.log_in());
+    let mut consumer = broker.log_in();
+    let mut stalled = broker.log_in();
     let mut poll = |from, padding| {
         let body =
             [encode_poll(&ENCODED_CONSUMER, Some(0), from, 10, true), vec![0; padding]].concat();
@@ -164,7 +166,8 @@ fn a_client_stalled_in_a_large_request_is_disconnected_only_if_a_poll_needs_its_
 
 #[test]
 fn tiering_causes_a_memory_limit_warning_only_if_its_cache_is_too_large() {
-    let (data, bucket) = (temp_dir(), temp_dir());
+    let data = temp_dir();
+    let bucket = temp_dir();
     for (cache, is_too_large) in [("auto", false), ("128MiB", true)] {
         let flags = format!("--tier {} --tier-cache-bytes {cache}", bucket.path().display());
         let log = start_with_memory_limit(data.path(), &flags).terminate();

@@ -33,8 +33,8 @@ fn send_enough_to_trigger_migration(client: &mut Client, partition: u32) {
 fn pipelined_requests_keep_their_order_when_the_connection_migrates_between_shards() {
     let (broker, mut client) = start_broker_with_topic(usize::MAX);
     send_enough_to_trigger_migration(&mut client, 3);
-    let (before, count) =
-        (broker.http().metric(MIGRATIONS_METRIC), 20 * REQUESTS_TO_TRIGGER_MIGRATION);
+    let before = broker.http().metric(MIGRATIONS_METRIC);
+    let count = 20 * REQUESTS_TO_TRIGGER_MIGRATION;
     let partition_of = |number: usize| (number / REQUESTS_TO_TRIGGER_MIGRATION % 2) as u32;
     let body = |number: usize| {
         encode_send(

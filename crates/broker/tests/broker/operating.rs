@@ -31,7 +31,8 @@ fn send_forty_large_messages(client: &mut Client) {
 /// Polls with `Next` until an error or an empty reply. Returns the offsets received and the last
 /// status.
 fn poll_offsets_and_final_status(broker: &TestBroker, consumer: &str) -> (Vec<u64>, u32) {
-    let (mut client, mut offsets) = (broker.log_in(), Vec::new());
+    let mut client = broker.log_in();
+    let mut offsets = Vec::new();
     loop {
         let body = encode_poll(
             &join([&[1], &encode_string_id(consumer)]),
@@ -109,8 +110,8 @@ fn an_abandoned_consumer_shows_in_metrics_and_retention_can_ignore_it() {
         40.0,
     );
     broker.restart_with(|config| config.retention_ignores_consumers = true);
-    let (mut client, next) =
-        (broker.log_in(), encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Next, 1, false));
+    let mut client = broker.log_in();
+    let next = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Next, 1, false);
     until("deleted", || parse_poll(&client.query(100, &next)).messages[0].0, |first| *first == 23);
 }
 
@@ -169,7 +170,8 @@ fn a_refused_topic_option_is_logged_with_its_remedy() {
     let mut client = log_in(&program);
     client.execute(128, &encode_name(STREAM)).expect_ok();
     let mut create = |options: &[(&str, &str)]| {
-        let (stream, name) = (encode_string_id(STREAM), encode_name(TOPIC));
+        let stream = encode_string_id(STREAM);
+        let name = encode_name(TOPIC);
         client.execute(132, &join([&stream, &1_u32.to_le_bytes(), &name, &options_block(options)]))
     };
     let limit = ("max_topic_size", "250 MB");
@@ -243,7 +245,8 @@ fn help_wraps_to_the_terminal() {
 
 #[test]
 fn the_port_is_free_at_once_after_a_stop_with_a_client_connected() {
-    let (data, listen) = (temp_dir(), unique_address(19_091).to_string());
+    let data = temp_dir();
+    let listen = unique_address(19_091).to_string();
     let mut clients = Vec::new();
     for stop in [Signal::TERM, Signal::KILL, Signal::TERM] {
         let program = broker_launcher(&data).args(["--listen", &listen, "--shards", "2"]).start();
@@ -334,7 +337,8 @@ fn tombstone_count(data: &Path) -> Result<u64, Box<dyn std::error::Error>> {
 
 #[test]
 fn startup_keeps_a_deleted_streams_files_that_were_copied_back_after_a_kill() {
-    let (data, backup) = (temp_dir(), temp_dir());
+    let data = temp_dir();
+    let backup = temp_dir();
     let (program, mut client) = start_broker_with_one_message(data.path());
     copy_dir(&data.path().join("streams"), backup.path());
     client.execute(DELETE_STREAM, &ENCODED_STREAM_ID_0).expect_ok();
@@ -366,9 +370,11 @@ fn a_deletion_that_resumes_at_startup_is_logged() {
 
 #[test]
 fn symlinked_data_that_a_deletion_leaves_behind_is_logged() {
-    let (data, elsewhere) = (temp_dir(), temp_dir());
+    let data = temp_dir();
+    let elsewhere = temp_dir();
     start_broker_with_one_message(data.path()).0.terminate();
-    let (link, target) = (data.path().join(PARTITION_DIR), elsewhere.path().join("moved-log"));
+    let link = data.path().join(PARTITION_DIR);
+    let target = elsewhere.path().join("moved-log");
     fs::rename(&link, &target).unwrap();
     std::os::unix::fs::symlink(&target, &link).unwrap();
     let program = broker_launcher(&data).start();

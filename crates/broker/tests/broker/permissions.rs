@@ -34,12 +34,12 @@ fn commands_with_permitting_flags(round: usize) -> Vec<(Result<u8, u32>, Vec<u8>
     let poll = format!("{get_topic} poll s.poll t.poll");
     let manage_topic = format!("{FLAGS_TO_CREATE_TOPIC} t.manage_topic");
     let send = format!("{manage_topic} send s.send t.send");
-    let (stream, group) =
-        (encode_string_id(STREAM), join([&encode_topic_path(), &encode_string_id("g")]));
-    let (offset, one) =
-        (join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]), 1_u32.to_le_bytes());
-    let (new, passwords) =
-        (format!("new-{round}"), join([&encode_name(USER_PASSWORD), &encode_name(USER_PASSWORD)]));
+    let stream = encode_string_id(STREAM);
+    let group = join([&encode_topic_path(), &encode_string_id("g")]);
+    let offset = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
+    let one = 1_u32.to_le_bytes();
+    let new = format!("new-{round}");
+    let passwords = join([&encode_name(USER_PASSWORD), &encode_name(USER_PASSWORD)]);
     let all = [
         (Err(1), vec![], NO_FLAG_NEEDED),
         (Err(12), vec![], NO_FLAG_NEEDED),
@@ -127,7 +127,8 @@ fn recreate_stream_and_get_id(root: &mut Client) -> u32 {
 #[test]
 fn each_command_is_allowed_by_exactly_its_documented_flags() {
     let broker = TestBroker::start();
-    let (mut root, mut alice) = (broker.log_in(), create_user_and_log_in(&broker, "alice", &[0]));
+    let mut root = broker.log_in();
+    let mut alice = create_user_and_log_in(&broker, "alice", &[0]);
     let flags = ["none"]
         .iter()
         .chain(&accounts::GLOBAL_PERMISSION_NAMES)
@@ -154,7 +155,8 @@ fn each_command_is_allowed_by_exactly_its_documented_flags() {
 #[test]
 fn the_permission_matrix_lists_every_supported_command() {
     let broker = TestBroker::start();
-    let (mut root, listed) = (broker.log_in(), commands_with_permitting_flags(0));
+    let mut root = broker.log_in();
+    let listed = commands_with_permitting_flags(0);
     let is_listed = |code| listed.iter().any(|(listed, ..)| *listed == code);
     assert!((128..=149).chain(160..=162).map(Ok).all(is_listed));
     for code in (0..1000).filter(|code| !is_listed(Err(*code)) && ![38, 44].contains(code)) {
@@ -165,7 +167,8 @@ fn the_permission_matrix_lists_every_supported_command() {
 #[test]
 fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
     let mut broker = TestBroker::start();
-    let (mut root, mut alice) = (broker.log_in(), create_user_and_log_in(&broker, "alice", &[0]));
+    let mut root = broker.log_in();
+    let mut alice = create_user_and_log_in(&broker, "alice", &[0]);
     let all = [&accounts::STREAM_PERMISSION_NAMES[..], &accounts::TOPIC_PERMISSION_NAMES].concat();
     let assert_all_denied = |alice: &mut Client, case: &str| {
         for (code, body, _) in
@@ -202,8 +205,8 @@ fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
     set_permissions(&mut root, "alice", &encode_permissions(&all, 0, 0));
     root.execute(131, &encode_string_id(STREAM)).expect_ok();
     broker.restart();
-    let (mut root, mut alice) =
-        (broker.log_in(), accounts::log_in_as(&broker, &["alice", USER_PASSWORD]));
+    let mut root = broker.log_in();
+    let mut alice = accounts::log_in_as(&broker, &["alice", USER_PASSWORD]);
     assert_eq!(permissions_of(&mut root, "alice"), encode_permissions(&all, 0, 0));
     assert_eq!(
         send(&mut alice, &partition_selector(0), &["after a purge and a restart"]).status(),
@@ -227,7 +230,8 @@ fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
 #[test]
 fn missing_streams_and_topics_give_a_user_the_same_reply_as_root() {
     let broker = TestBroker::start();
-    let (mut root, mut alice) = (broker.log_in(), create_user_and_log_in(&broker, "alice", &[0]));
+    let mut root = broker.log_in();
+    let mut alice = create_user_and_log_in(&broker, "alice", &[0]);
     for level in ["s.", "t."] {
         for (code, body, _) in
             commands_with_permitting_flags(0).iter().filter(|(.., flags)| flags.contains(level))
@@ -285,7 +289,8 @@ fn revoking_access_applies_to_open_connections_and_removes_them_from_consumer_gr
 #[test]
 fn a_user_cannot_fence_another_by_using_its_client_id() {
     let broker = TestBroker::start();
-    let (mut root, mut alice) = (broker.log_in(), create_user_and_log_in(&broker, "alice", &[0]));
+    let mut root = broker.log_in();
+    let mut alice = create_user_and_log_in(&broker, "alice", &[0]);
     accounts::create_user(&mut root, "bob", &[0]).expect_ok();
     for victim in [&mut root, &mut alice] {
         let mut bob = broker.connect();

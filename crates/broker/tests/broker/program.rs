@@ -177,7 +177,8 @@ fn accept_backs_off_without_descriptors_and_then_resumes() {
     let directory = temp_dir();
     let process = broker_launcher(&directory).start();
     let mut first = log_in(&process);
-    let (pid, began) = (Some(process.pid()), Instant::now());
+    let pid = Some(process.pid());
+    let began = Instant::now();
     let full = Rlimit {
         current: Some(open_descriptor_count(&process) + 2),
         ..getrlimit(Resource::Nofile)

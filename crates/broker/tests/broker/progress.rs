@@ -77,7 +77,8 @@ fn a_backup_shows_how_much_the_broker_has_saved() {
     let index = data.join("streams/0/topics/0/partitions/0").join(index_file_name(0));
     until("the index", || index.exists(), |exists| *exists);
     // The backup stops after the first segment.
-    let (stall, terminal) = (BlockingFile::replace(&index), Terminal::open());
+    let stall = BlockingFile::replace(&index);
+    let terminal = Terminal::open();
     let backup = spawn_on(&terminal, command("backup", &data).arg(dir.path().join("backup")));
     terminal.await_text(|text| text.contains("backup: 1.50 MB of 3.00 MB (50%)"));
     drop(stall);
@@ -87,7 +88,8 @@ fn a_backup_shows_how_much_the_broker_has_saved() {
 
 #[test]
 fn a_broker_stops_although_its_terminal_is_stalled() {
-    let (dir, terminal) = (temp_dir(), Terminal::open());
+    let dir = temp_dir();
+    let terminal = Terminal::open();
     let redirect = format!("exec 2>{}", terminal.path().display());
     let broker = broker_launcher(&dir).env("TERM", "xterm").with_shell_setup(&redirect).start();
     tcflow(terminal.device(), Action::OOff).unwrap();

@@ -38,8 +38,8 @@ fn stored_message_count(client: &mut Client, partition: u32) -> usize {
 fn a_send_that_sdk_0_11_retries_with_the_same_request_number_is_stored_once() {
     let broker = TestBroker::start();
     create_test_topic(&mut broker.log_in(), 2, &[]);
-    let (mut client, same) =
-        (log_in_with_sdk_version(&broker, "0.11.0"), round_robin_send_body("same"));
+    let mut client = log_in_with_sdk_version(&broker, "0.11.0");
+    let same = round_robin_send_body("same");
     for number in 1..=100 {
         assert!(!execute_with_request_number(&mut client, 2 * number, 160, &same).body.is_empty());
         assert!(execute_with_request_number(&mut client, 2 * number, 160, &same).body.is_empty());
@@ -65,10 +65,8 @@ fn a_send_that_sdk_0_11_retries_with_the_same_request_number_is_stored_once() {
 #[test]
 fn a_refused_send_is_applied_when_it_is_repeated() {
     let broker = TestBroker::start();
-    let (mut client, body) = (
-        log_in_with_sdk_version(&broker, "0.11.0"),
-        encode_send(&partition_selector(0), 1, &encode_batch(&["x"])),
-    );
+    let mut client = log_in_with_sdk_version(&broker, "0.11.0");
+    let body = encode_send(&partition_selector(0), 1, &encode_batch(&["x"]));
     assert_eq!(client.execute(160, &body).status(), 20);
     create_test_topic(&mut broker.log_in(), 1, &[]);
     execute_with_request_number(&mut client, 1, 160, &body);
@@ -84,7 +82,8 @@ fn a_repeated_offset_write_does_not_undo_a_later_one() {
         drop(execute_with_request_number(&mut client, number, 160, &round_robin_send_body("x")))
     });
     let path = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
-    let (store, delete) = (|at: u64| join([&path, &at.to_le_bytes(), &[1]]), join([&path, &[1]]));
+    let store = |at: u64| join([&path, &at.to_le_bytes(), &[1]]);
+    let delete = join([&path, &[1]]);
     execute_with_request_number(&mut client, 4, 161, &store(1)).expect_ok();
     execute_with_request_number(&mut client, 5, 162, &delete).expect_ok();
     execute_with_request_number(&mut client, 6, 161, &store(2)).expect_ok();
@@ -97,7 +96,9 @@ fn a_repeated_offset_write_does_not_undo_a_later_one() {
 fn sends_of_a_client_that_reuses_request_numbers_are_all_stored() {
     let broker = TestBroker::start();
     create_test_topic(&mut broker.log_in(), 1, &[]);
-    let (mut total, same, padding) = (0, round_robin_send_body("same"), "x".repeat(5000));
+    let mut total = 0;
+    let same = round_robin_send_body("same");
+    let padding = "x".repeat(5000);
     for sdk_version in ["0.11.0-edge.4", "0.9.0.dev4", "1.0", "0.11.0"] {
         let mut client = log_in_with_sdk_version(&broker, sdk_version);
         for number in 0..40 {

@@ -91,7 +91,8 @@ fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
     let address = process.listen_address();
     let mut idle = Client::connect_as_root(address);
     create_test_topic(&mut idle, 1, &[]);
-    let (mut finishing, mut stalled) = (Client::connect(address), Client::connect(address));
+    let mut finishing = Client::connect(address);
+    let mut stalled = Client::connect(address);
     for client in [&mut finishing, &mut stalled] {
         client.log_in("iggy").expect_ok();
         let frame = client.encode_frame(

@@ -180,8 +180,10 @@ fn a_restore_from_the_bucket_includes_users_and_makes_the_previous_owner_unready
 
 #[test]
 fn kills_during_uploads_evictions_and_restores_lose_nothing() {
-    let (fixture, mut rng) = (TierFixture::new(), fastrand::Rng::with_seed(1));
-    let (mut end, mut running) = (5, fixture.start_with_evicted_messages(5));
+    let fixture = TierFixture::new();
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut end = 5;
+    let mut running = fixture.start_with_evicted_messages(5);
     for _ in 0..8 {
         running.send_messages(end..end + 24);
         // The delay selects the step that the kill interrupts. Any outcome must pass.
@@ -273,7 +275,8 @@ fn the_tiering_guide_lists_exactly_the_exported_tier_metrics() {
 fn a_bad_bucket_url_or_missing_credentials_fail_startup_without_printing_secrets() {
     let fixture = TierFixture::new();
     let endpoint = "s3://test?endpoint=http://127.0.0.1:1";
-    let (secret, inside) = (("AWS_SECRET_ACCESS_KEY", "hunter2"), fixture.path("data/cold"));
+    let secret = ("AWS_SECRET_ACCESS_KEY", "hunter2");
+    let inside = fixture.path("data/cold");
     for (args, id, code, expected) in [
         (&["--tier", "s3://id:hunter2@test"][..], "id", 2, "must not contain keys"),
         (&["--tier", endpoint], "", 1, "no credentials"),

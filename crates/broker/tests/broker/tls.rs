@@ -76,7 +76,8 @@ impl TestCertificate {
 }
 
 fn start_tls_broker(change: impl Fn(&mut Config) + 'static) -> (TestBroker, TestCertificate) {
-    let (identity, dir) = (TestCertificate::new(|_| ()), temp_dir());
+    let identity = TestCertificate::new(|_| ());
+    let dir = temp_dir();
     identity.write_pem_files(dir.path());
     let broker = TestBroker::start_with(move |config| {
         config.tls_cert = Some(dir.path().join("cert.pem"));
@@ -162,8 +163,9 @@ fn stalled_and_failed_handshakes_are_closed_and_block_no_other_client() {
 
 #[test]
 fn a_bad_certificate_or_key_is_reported_before_anything_is_created() {
-    let (good, other, dir) =
-        (TestCertificate::new(|_| ()), TestCertificate::new(|_| ()), temp_dir());
+    let good = TestCertificate::new(|_| ());
+    let other = TestCertificate::new(|_| ());
+    let dir = temp_dir();
     let expired = TestCertificate::new(|params| params.not_after = date_time_ymd(2020, 1, 2));
     let early = TestCertificate::new(|params| params.not_before = date_time_ymd(2999, 1, 1));
     let encrypted = good.key_pem.replace("PRIVATE", "ENCRYPTED PRIVATE");
@@ -205,8 +207,9 @@ fn a_bad_certificate_or_key_is_reported_before_anything_is_created() {
 
 #[test]
 fn sighup_replaces_the_certificate_unless_the_new_one_is_bad() {
-    let (first, second, dir) =
-        (TestCertificate::new(|_| ()), TestCertificate::new(|_| ()), temp_dir());
+    let first = TestCertificate::new(|_| ());
+    let second = TestCertificate::new(|_| ());
+    let dir = temp_dir();
     first.write_pem_files(dir.path());
     let program = broker_launcher("data")
         .working_dir(&dir)

@@ -13,12 +13,13 @@ fn a_token_acts_as_its_user_until_it_is_deleted() {
     let broker = TestBroker::start_with(|config| config.clients.failed_logins = 1);
     let mut alice =
         create_user_and_log_in(&broker, "alice", &encode_permissions(&["read_streams"], 0, 0));
-    let (token, other) = (create_token(&mut alice, "ci", 0), create_token(&mut alice, "other", 0));
+    let token = create_token(&mut alice, "ci", 0);
+    let other = create_token(&mut alice, "other", 0);
     assert_eq!(token.len(), 68);
     assert_eq!(alice.execute(146, &join([&encode_name("ci"), &[0; 8]])).body_error_code(), 51);
     assert!(broker.log_in().query(41, &[]).body.is_empty(), "each user has its own");
-    let (mut by_token, mut by_other) =
-        (log_in_as(&broker, &[&token]), log_in_as(&broker, &[&other]));
+    let mut by_token = log_in_as(&broker, &[&token]);
+    let mut by_other = log_in_as(&broker, &[&other]);
     assert_eq!([201, 32].map(|code| by_token.query(code, &[]).status()), [0, 41]);
     alice.execute(147, &encode_name("ci")).expect_ok();
     create_token(&mut alice, "ci", 0);

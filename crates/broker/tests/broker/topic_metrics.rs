@@ -62,7 +62,8 @@ fn await_log_and_disk_bytes(http: BrokerHttpClient) -> [usize; 2] {
 #[test]
 fn traffic_counters_survive_a_purge_but_not_a_topic_deletion() {
     let broker = start_broker_with_metrics();
-    let (mut client, http) = (broker.log_in(), broker.http());
+    let mut client = broker.log_in();
+    let http = broker.http();
     create_test_topic(&mut client, 2, &[]);
     create_topic(&mut client, "idle");
     (0..2).for_each(|partition| {
@@ -151,7 +152,8 @@ fn only_the_largest_or_busiest_topics_get_their_own_metrics_and_the_rest_are_sum
     let broker = TestBroker::start_with(|config| {
         (config.metrics, config.metrics_topics) = ("127.0.0.1:0".parse().ok(), 1);
     });
-    let (mut client, http) = (broker.log_in(), broker.http());
+    let mut client = broker.log_in();
+    let http = broker.http();
     client.execute(CREATE_STREAM, &encode_name(STREAM)).expect_ok();
     create_topic(&mut client, "idle");
     create_topic(&mut client, TOPIC);
@@ -178,7 +180,8 @@ fn evicted_segments_count_in_the_log_bytes_metric_but_not_in_disk_bytes() {
     let launcher =
         launch::broker_launcher(dir.path().join("data")).arg("--tier").arg(dir.path().join("cold"));
     let program = launcher.flags("--metrics 127.0.0.1:0 --tier-local-bytes 0").start();
-    let (mut client, payload) = (log_in(&program), "x".repeat(LARGE_PAYLOAD_BYTES));
+    let mut client = log_in(&program);
+    let payload = "x".repeat(LARGE_PAYLOAD_BYTES);
     create_test_topic(
         &mut client,
         1,

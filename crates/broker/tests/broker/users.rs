@@ -176,7 +176,8 @@ fn password_changes_count_towards_the_failed_login_limit() {
 #[test]
 fn a_queued_request_cannot_restore_its_senders_revoked_permissions() {
     let broker = TestBroker::start();
-    let (mut root, admin) = (broker.log_in(), encode_permissions(&["manage_users"], 0, 0));
+    let mut root = broker.log_in();
+    let admin = encode_permissions(&["manage_users"], 0, 0);
     create_user(&mut root, "mallory", &[0]).expect_ok();
     for _ in 0..5 {
         set_permissions(&mut root, "mallory", &admin);
@@ -258,7 +259,8 @@ fn a_second_login_does_not_keep_the_first_users_rights() {
 #[test]
 fn a_user_change_that_cannot_be_stored_has_no_effect() {
     let broker = TestBroker::start();
-    let (mut root, blocker) = (broker.log_in(), broker.directory().join("data/users.new"));
+    let mut root = broker.log_in();
+    let blocker = broker.directory().join("data/users.new");
     fs::create_dir(&blocker).unwrap();
     assert_eq!(create_user(&mut root, "alice", &[0]).body_error_code(), 1);
     assert_eq!(broker.connect().log_in_with("1.0", &["alice", USER_PASSWORD]).eviction_reason(), 9);
@@ -280,7 +282,8 @@ fn acknowledged_changes_survive_kills_and_no_secret_is_stored_or_logged() {
         create_user(&mut client, &format!("user\n{round}"), &[0]).expect_ok();
         tokens.push(create_token(&mut client, &round.to_string(), 0));
         if round == 5 {
-            let (log, file) = (program.terminate(), data.path().join("users"));
+            let log = program.terminate();
+            let file = data.path().join("users");
             assert!(log.contains(r#"by=iggy user=user\n5 change=created"#), "{log}");
             assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
             let text = log + &fs::read_to_string(file).unwrap();
@@ -303,7 +306,8 @@ fn acknowledged_changes_survive_kills_and_no_secret_is_stored_or_logged() {
 #[test]
 fn a_corrupt_or_newer_users_file_fails_startup_and_is_not_modified() {
     let data = temp_dir();
-    let (file, good) = (data.path().join("users"), include_str!("../fixtures/users-1"));
+    let file = data.path().join("users");
+    let good = include_str!("../fixtures/users-1");
     for (text, expected) in [
         (good.replace("alice", "alicf"), "corrupt (wrong checksum); restore it"),
         (String::new(), "corrupt (not a users file)"),

@@ -63,7 +63,8 @@ impl TestCluster {
 
     /// Extracts `directory` from an archive in `tests/fixtures` as the data directory of node 0.
     pub(crate) fn from_fixture(archive: &str, directory: &str) -> TestCluster {
-        let (nodes, root) = (TestCluster::new(), Path::new(env!("CARGO_MANIFEST_DIR")));
+        let nodes = TestCluster::new();
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let archive = root.join("tests/fixtures").join(archive);
         corelog_testkit::archive::extract(&archive, nodes.dir.path());
         fs::rename(nodes.path(directory), nodes.path("0")).unwrap();
@@ -132,8 +133,9 @@ impl TestCluster {
 
     /// Spawns a broker on the directory that is named after `node`, with only these `args`.
     fn spawn_with(&mut self, node: usize, args: &[&str]) {
-        let (listen, metrics, shards) =
-            (self.client_address(node), self.http(node).0, 1 + node % 2);
+        let listen = self.client_address(node);
+        let metrics = self.http(node).0;
+        let shards = 1 + node % 2;
         let flags =
             format!("--data {node} --listen {listen} --metrics {metrics} --shards {shards}");
         let launcher =
@@ -143,7 +145,8 @@ impl TestCluster {
 
     /// Spawns a node of a cluster, and does not wait until it listens.
     pub(crate) fn spawn(&mut self, node: usize) {
-        let (peer, member) = (self.peer_listen_address(node), self.advertised_peer_address(node));
+        let peer = self.peer_listen_address(node);
+        let member = self.advertised_peer_address(node);
         let mut args = vec!["--cluster-listen", &peer, "--cluster-secret-file", "secret"];
         if member != peer {
             args.extend(["--cluster-advertise", &member]);

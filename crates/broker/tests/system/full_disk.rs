@@ -222,7 +222,8 @@ fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
 fn a_backup_includes_journaled_batches_that_cannot_be_drained_to_a_full_disk() {
     let dir = temp_dir();
     let (disk, _mounted) = small_disk::mount_ext4(dir.path(), 32);
-    let (data, path) = (disk.join("data"), |name| dir.path().join(name));
+    let data = disk.join("data");
+    let path = |name| dir.path().join(name);
     let builder = Engine::builder(&data).runtime(corelog::machine::Runtime::best_available());
     let builder = builder.shards(1).journal(true).journal_bytes(16 << 20);
     let engine = builder.journal_above(0).open().unwrap();

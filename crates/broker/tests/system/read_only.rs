@@ -81,7 +81,8 @@ fn polls_and_backups_continue_on_a_read_only_file_system() {
 #[test]
 fn a_backup_sends_nothing_to_an_abstract_control_socket_bound_by_another_user() {
     let dir = temp_dir();
-    let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
+    let data = dir.path().join("data");
+    let copy = dir.path().join("copy");
     broker_launcher(&data).start().terminate();
     let dir_metadata = fs::metadata(&data).unwrap();
     let name = format!("corelog/{}/{}", dir_metadata.dev(), dir_metadata.ino());
@@ -110,7 +111,8 @@ fn evicted_messages_are_served_after_a_restart_on_a_read_only_file_system() {
     let launcher =
         broker_launcher(disk.join("data")).flags("--metrics 127.0.0.1:0 --tier-local-bytes 0");
     let launcher = launcher.arg("--tier").arg(dir.path().join("bucket"));
-    let (first, payload) = (launcher.start(), "x".repeat(256 << 10));
+    let first = launcher.start();
+    let payload = "x".repeat(256 << 10);
     let mut client = log_in(&first);
     create_test_topic(
         &mut client,

@@ -31,16 +31,17 @@ fn healthy_view(role: Role) -> NodeView {
 
 #[test]
 fn every_combination_of_inputs_gives_the_expected_decision_and_problem_text() {
-    let (roles, began) =
-        ([Role::None, Role::Learner, Role::Follower, Role::Leader], Instant::now());
+    let roles = [Role::None, Role::Learner, Role::Follower, Role::Leader];
+    let began = Instant::now();
     for (role, bits) in (0..1 << 14).flat_map(|bits| roles.map(|role| (role, bits))) {
         let has = |bit: usize| bits >> bit & 1 == 1;
         let [suspect, receiving, missing, full, all_full, cut_off, lags] =
             [0, 1, 2, 3, 4, 5, 6].map(has);
         let [clock, backup, unchecked, blocked, unfit, silent, uncommitted] =
             [7, 8, 9, 10, 11, 12, 13].map(has);
-        let (mut view, leads, is_member) =
-            (healthy_view(role), role == Role::Leader, role != Role::None);
+        let mut view = healthy_view(role);
+        let leads = role == Role::Leader;
+        let is_member = role != Role::None;
         (view.may_have_lost_entries, view.is_receiving_snapshot, view.majority_lacks_disk_space) =
             (suspect, receiving, all_full);
         (view.is_clock_wrong, view.is_deletion_blocked_by_backup, view.may_lack_oldest_messages) =
@@ -87,8 +88,9 @@ fn every_combination_of_inputs_gives_the_expected_decision_and_problem_text() {
 
 #[test]
 fn a_node_is_ready_only_while_it_applies_entries_promptly() {
-    let (mut health, mut view, began) =
-        (HealthTracker::default(), healthy_view(Role::Follower), Instant::now());
+    let mut health = HealthTracker::default();
+    let mut view = healthy_view(Role::Follower);
+    let began = Instant::now();
     for (second, applied, lag, bytes, expected) in [
         (0, 0, Some(600), 0, false),
         (9, 600, Some(100), 0, false),
@@ -109,10 +111,8 @@ fn a_node_is_ready_only_while_it_applies_entries_promptly() {
 
 #[test]
 fn a_node_that_lost_entries_votes_again_on_reaching_its_leaders_first_reported_log_end() {
-    let (mut health, mut view) = (
-        HealthTracker::default(),
-        NodeView { may_have_lost_entries: true, ..healthy_view(Role::Follower) },
-    );
+    let mut health = HealthTracker::default();
+    let mut view = NodeView { may_have_lost_entries: true, ..healthy_view(Role::Follower) };
     for (term, last, applied, expected) in [
         (1, log_id(1, 5), log_id(1, 4), false),
         (2, log_id(1, 5), log_id(1, 5), false),
@@ -144,8 +144,9 @@ fn a_slow_vote_write_causes_advice_to_raise_the_election_timeout() {
 
 #[test]
 fn an_entry_that_is_slow_to_apply_counts_as_stalled_only_if_it_makes_no_progress() {
-    let (mut health, mut view, began) =
-        (HealthTracker::default(), healthy_view(Role::Leader), Instant::now());
+    let mut health = HealthTracker::default();
+    let mut view = healthy_view(Role::Leader);
+    let began = Instant::now();
     (view.status.lag, view.has_uncommitted_entries) = (1, true);
     for (second, own, steps, expected) in [
         (0, 0, 0, (false, false)),

@@ -244,7 +244,8 @@ fn permission_denied(why: impl ToString) -> io::Error {
 /// Reads the file, and strips a UTF-8 byte order mark.
 fn read_credential_file(path: &Path) -> Result<Vec<u8>, String> {
     let read = || {
-        let (metadata, mut bytes) = (path.metadata()?, Vec::new());
+        let metadata = path.metadata()?;
+        let mut bytes = Vec::new();
         if !metadata.is_file() || metadata.len() > CREDENTIAL_FILE_BYTES_MAX {
             return Err(io::Error::other("expected a file of at most 1 MiB"));
         }

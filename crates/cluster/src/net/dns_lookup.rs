@@ -35,7 +35,8 @@ async fn resolve_with(
             if running.len() >= THREADS_MAX {
                 return Err(io::Error::other("too many name lookups have not returned"));
             }
-            let ((sender, found), name) = (watch::channel(None), address.to_owned());
+            let (sender, found) = watch::channel(None);
+            let name = address.to_owned();
             std::thread::Builder::new().name("corelog-lookup".to_owned()).spawn(move || {
                 let result = resolver(&name).map_err(|error| error.to_string());
                 lock(&LOOKUPS_IN_FLIGHT).remove(&name);

@@ -80,7 +80,8 @@ impl Reader {
         &mut self,
         timeout: Duration,
     ) -> io::Result<T> {
-        let (mut len, mut checksum) = ([0; 4], [0; 8]);
+        let mut len = [0; 4];
+        let mut checksum = [0; 8];
         with_timeout(timeout, self.0.read_exact(&mut len)).await?;
         with_timeout(IO_TIMEOUT, self.0.read_exact(&mut checksum)).await?;
         let body = self.read_bytes(u32::from_le_bytes(len) as usize, MESSAGE_BYTES_MAX).await?;

@@ -314,8 +314,9 @@ impl Peers {
         if crate::canary::is_enabled("no-repair") {
             return Err(SourceError::Damaged);
         }
-        let (_permit, mut ids, mut refusals) =
-            (self.read_permits.acquire().await, self.ids(), Vec::new());
+        let _permit = self.read_permits.acquire().await;
+        let mut ids = self.ids();
+        let mut refusals = Vec::new();
         ids.sort_by_cached_key(|id| self.recent_report(*id).is_none());
         for id in ids {
             let unavailable = |why: String| SourceError::Unavailable(format!("node {id}: {why}"));
@@ -355,8 +356,9 @@ impl Peers {
         partition: PartitionIncarnation,
         offset: u64,
     ) -> Result<Option<Range<u64>>, SourceError> {
-        let (_permit, mut ids, mut result) =
-            (self.read_permits.acquire().await, self.ids(), Ok(None));
+        let _permit = self.read_permits.acquire().await;
+        let mut ids = self.ids();
+        let mut result = Ok(None);
         ids.sort_by_cached_key(|id| self.recent_report(*id).is_none());
         for id in ids {
             match self.query_lost_offsets(id, &PeerQuery::AcceptedLoss(partition, offset)).await {

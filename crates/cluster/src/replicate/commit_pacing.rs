@@ -48,7 +48,8 @@ impl<S: Stream<Item = Request> + Unpin> CommitIndexPacer<S> {
                 }
                 None => self.requests.next().await,
             };
-            let (withheld, now) = (self.delayed_announcement.take(), Instant::now());
+            let withheld = self.delayed_announcement.take();
+            let now = Instant::now();
             let is_due = next.is_none() || now >= self.next_announcement_at;
             let mut request = next.or(withheld)?;
             if is_due {
@@ -92,7 +93,8 @@ mod tests {
         });
         let mut paced =
             Box::pin(pace_commit_announcements(stream::iter(requests).chain(stream::pending())));
-        let (mut last, mut count) = (0, 0);
+        let mut last = 0;
+        let mut count = 0;
         while let Some(request) = paced.next().await.filter(|it| it.leader_commit != Some(id(1000)))
         {
             assert_eq!(request.prev_log_id, Some(id(last)));

@@ -46,8 +46,9 @@ impl RaftNetworkFactory<Types> for PeerClientFactory {
     type Network = PeerClient;
 
     async fn new_client(&mut self, id: u64, node: &Addresses) -> PeerClient {
-        let (shared, store, address) =
-            (Arc::clone(&self.shared), self.store.clone(), node.peer.clone());
+        let shared = Arc::clone(&self.shared);
+        let store = self.store.clone();
+        let address = node.peer.clone();
         PeerClient { shared, store, id, address, idle_connection: None }
     }
 }
@@ -122,8 +123,8 @@ impl PeerClient {
                     };
                 // openraft purges no entry that a stream has yet to send, so end the stream of a
                 // follower that lags too far.
-                let (entries, overdue) =
-                    (&request.0.entries, self.store.state().purge_overdue_below_index);
+                let entries = &request.0.entries;
+                let overdue = self.store.state().purge_overdue_below_index;
                 if entries.first().is_some_and(|first| first.log_id.index < overdue) {
                     let why = "it lags too far for the log, and gets a snapshot";
                     return Err(failed(io::Error::other(why)));
@@ -167,8 +168,8 @@ impl NetStreamAppend<Types> for PeerClient {
     {
         let (responses, mut received) = mpsc::channel(UNACKED_REQUESTS_MAX);
         let drive = stream::once(async move {
-            let (mut requests, mut ended) =
-                (commit_pacing::pace_commit_announcements(requests).boxed(), Ok(true));
+            let mut requests = commit_pacing::pace_commit_announcements(requests).boxed();
+            let mut ended = Ok(true);
             while matches!(ended, Ok(true)) {
                 ended = self.pipeline_appends_and_check_idle(&mut requests, &responses).await;
             }

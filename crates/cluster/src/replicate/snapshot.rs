@@ -140,7 +140,8 @@ pub(crate) async fn receive(
         return writer.send(&ResumeOffsets::Err(ViaCodec(later)), &[], TRANSFER_TIMEOUT).await;
     }
     node.shared.events.log_snapshot_catch_up_started(snapshot.partitions.len());
-    let (resume_offsets, space) = (store.begin_staging(&snapshot).await?, &node.shared.disk_space);
+    let resume_offsets = store.begin_staging(&snapshot).await?;
+    let space = &node.shared.disk_space;
     writer.send(&ResumeOffsets::Ok(resume_offsets), &[], TRANSFER_TIMEOUT).await?;
     let mut bytes = 0;
     let infer_start = |partition: PartitionIncarnation, next: u64| {

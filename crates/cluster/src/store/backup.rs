@@ -36,14 +36,12 @@ pub(crate) fn backup_requirements(
     client: &Client,
     process: &NodeCatchUpState,
 ) -> Expected {
-    let (
-        dir,
-        &NodeCatchUpState {
-            is_lagging,
-            needs_peer_to_verify_partitions: is_waiting_for_peer,
-            is_receiving_snapshot,
-        },
-    ) = (data.join(DIRECTORY), process);
+    let dir = data.join(DIRECTORY);
+    let &NodeCatchUpState {
+        is_lagging,
+        needs_peer_to_verify_partitions: is_waiting_for_peer,
+        is_receiving_snapshot,
+    } = process;
     let identity = Identity::load(&dir);
     let copies = Checkpoint::read_copies(&dir).into_iter().filter_map(|copy| copy.ok()?);
     let checkpoint = copies.max_by_key(Checkpoint::last_log_index);
@@ -93,7 +91,8 @@ pub(crate) fn backup_requirements(
 /// Returns the start offsets that the entries from the index `first` on set. A stopped node cannot
 /// tell which of them are committed. All count, as in `force-init`: a leader has decided each.
 fn starts_in_entries(dir: &Path, first: u64) -> io::Result<StartOffsets> {
-    let (mut replay, mut starts) = (WalReplay::new(first), StartOffsets::new());
+    let mut replay = WalReplay::new(first);
+    let mut starts = StartOffsets::new();
     wal_files::read_records(dir, |item| replay.process(item))?;
     for slot in replay.state.entries_by_index.into_values() {
         match slot.entry.payload {

@@ -38,8 +38,8 @@ impl Store {
         level: FeatureLevel,
     ) -> io::Result<()> {
         let describe = async |&(id, incarnation): &(_, u64)| {
-            let (partition, log) =
-                (PartitionIncarnation::new(id, incarnation), self.engine_client.log(id));
+            let partition = PartitionIncarnation::new(id, incarnation);
+            let log = self.engine_client.log(id);
             retry(|| self.engine_client.flush(id, Ack::Durable))
                 .await
                 .map_err(partition_error(partition))?;

@@ -103,7 +103,8 @@ impl Checkpoint {
         let files = CHECKPOINT_FILE_NAMES.map(|name| fs::read(dir.join(name)));
         let [first, second] = files.each_ref().map(|file| file.as_deref().unwrap_or_default());
         let decoded = [Checkpoint::decode(first, second), Checkpoint::decode(second, first)];
-        let ([first, second], [first_decoded, second_decoded]) = (files, decoded);
+        let [first, second] = files;
+        let [first_decoded, second_decoded] = decoded;
         [(first, first_decoded), (second, second_decoded)].map(|(file, decoded)| match file {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             file => file.and(decoded).map(Some),
@@ -184,7 +185,9 @@ impl RaftSnapshotBuilder<Types> for PendingCheckpoint {
 impl Store {
     pub(super) async fn capture_checkpoint(&self) -> PendingCheckpoint {
         let _write_guard = self.write_lock.lock().await;
-        let (mut state, mut partitions, mut dirty) = (self.state(), Vec::new(), Vec::new());
+        let mut state = self.state();
+        let mut partitions = Vec::new();
+        let mut dirty = Vec::new();
         let mut starts = StartOffsets::new();
         state.partitions.retain(|partition, progress| {
             if !self.is_current_incarnation(*partition) {
@@ -246,7 +249,8 @@ impl Store {
         if self.state().checkpoint.as_ref().is_some_and(|stored| stored.meta.last_log_id > last) {
             return Ok(());
         }
-        let (dir, stored) = (self.dir.clone(), Arc::clone(&checkpoint));
+        let dir = self.dir.clone();
+        let stored = Arc::clone(&checkpoint);
         let failed = |error| io::Error::other(format!("cannot store the checkpoint: {error}"));
         run_blocking(move || stored.store(&dir)).await.map_err(failed)?;
         self.save_identity(|identity| identity.checkpointed = checkpoint.last_log_index()).await?;

@@ -224,11 +224,9 @@ struct QuarantineWriter {
 
 impl QuarantineWriter {
     async fn append(&mut self, batch: &Batch, body: Bytes) -> io::Result<()> {
-        let (dir, path, is_new) = (
-            self.dir.clone(),
-            self.dir.join(TEMP_FILE_NAME),
-            self.written_start_offset_and_end.is_none(),
-        );
+        let dir = self.dir.clone();
+        let path = self.dir.join(TEMP_FILE_NAME);
+        let is_new = self.written_start_offset_and_end.is_none();
         self.written_start_offset_and_end = Some((
             self.written_start_offset_and_end.map_or(batch.base, |(first, _)| first),
             batch.end,
@@ -260,7 +258,8 @@ impl QuarantineWriter {
             }
             _ => names::unproven_batches_name(first, offset, timestamp),
         };
-        let (temp_path, path) = (self.dir.join(TEMP_FILE_NAME), self.dir.join(name));
+        let temp_path = self.dir.join(TEMP_FILE_NAME);
+        let path = self.dir.join(name);
         let install = move || Ok(durable::install(&temp_path, &path).map(|()| path)?);
         events::log_batches_quarantined(&run_blocking(install).await?);
         Ok(())

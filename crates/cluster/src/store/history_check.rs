@@ -57,7 +57,8 @@ pub(super) struct PartitionHistoryCheck<'s> {
 impl<'s> PartitionHistoryCheck<'s> {
     pub(super) fn new(store: &'s Store, is_force_init: bool) -> Self {
         let peer_evidence = PeerBatchFetcher::new(store).into();
-        let (state, mut entries) = (store.state(), HashMap::<_, Vec<_>>::new());
+        let state = store.state();
+        let mut entries = HashMap::<_, Vec<_>>::new();
         for batch in state.entries_by_index.values().filter_map(|slot| batch_of(&slot.entry)) {
             if batch.base >= state.partitions[&batch.partition].committed_end_offset {
                 entries.entry(batch.partition).or_default().push(batch.clone());
@@ -84,8 +85,8 @@ impl<'s> PartitionHistoryCheck<'s> {
         let store = self.store;
         // An earlier run has already verified the batches that are visible or evicted.
         let proven = bounds.visible.max(bounds.local_start);
-        let (stale_from, mut end) =
-            (store.divergence_offset_if_dir_outdated(partition).await?, bounds.end);
+        let stale_from = store.divergence_offset_if_dir_outdated(partition).await?;
+        let mut end = bounds.end;
         if let Some(fork) = stale_from {
             end = self.first_unverified_offset(partition, fork.max(proven)..end).await?;
         }
@@ -131,7 +132,8 @@ impl<'s> PartitionHistoryCheck<'s> {
         offsets: Range<u64>,
     ) -> io::Result<u64> {
         let is_sole = self.store.peers.ids().is_empty();
-        let (mut next, mut first) = (offsets.start, None);
+        let mut next = offsets.start;
+        let mut first = None;
         while next < offsets.end {
             let batches =
                 match boxed(self.store.read_local(partition, next, READ_CHUNK_BYTES)).await? {
@@ -216,8 +218,8 @@ impl<'s> PartitionHistoryCheck<'s> {
         let verdict = |it: &Batch| {
             if it.matches_header(header) { BatchMatch::Same } else { BatchMatch::Different }
         };
-        let (Batch { base, end, .. }, checkpointed) =
-            (Batch::new(partition, header), self.checkpointed_end(partition));
+        let Batch { base, end, .. } = Batch::new(partition, header);
+        let checkpointed = self.checkpointed_end(partition);
         if end == checkpointed {
             return BatchMatch::Same;
         } else if let Some(logged) = self.batch_in_raft_log_containing(partition, end.offset - 1) {

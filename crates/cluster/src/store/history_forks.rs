@@ -118,7 +118,8 @@ impl Store {
             .into_iter()
             .map(|partition| (partition.incarnation(), partition))
             .collect();
-        let (dir, mut has_obsolete) = (self.dir.join(FORK_MARKERS_DIR), false);
+        let dir = self.dir.join(FORK_MARKERS_DIR);
+        let mut has_obsolete = false;
         for (incarnation, fork) in parse_file_names(&dir, HistoryFork::parse_incarnation_and_fork)?
         {
             match partitions.get(&incarnation) {
@@ -181,7 +182,8 @@ impl Store {
         &self,
         partition: PartitionIncarnation,
     ) -> io::Result<()> {
-        let (dir, latest) = (self.partition_dir(partition), self.latest_fork_generation(partition));
+        let dir = self.partition_dir(partition);
+        let latest = self.latest_fork_generation(partition);
         let mark = move || {
             let path = |generation| dir.join(generation_file_name(generation));
             Ok(match parse_file_names(&dir, parse_generation_file_name)?.pop() {
@@ -201,7 +203,8 @@ impl Store {
         end: impl Fn(&PartitionState) -> u64,
     ) -> io::Result<()> {
         let lower = |(partition, progress): (&PartitionIncarnation, &PartitionState)| {
-            let (latest, offset) = (*progress.history_forks.last()?, end(progress));
+            let latest = *progress.history_forks.last()?;
+            let offset = end(progress);
             (offset < latest.divergence_offset)
                 .then_some((*partition, HistoryFork { divergence_offset: offset, ..latest }))
         };
@@ -217,10 +220,8 @@ impl Store {
         partition: PartitionIncarnation,
         fork: HistoryFork,
     ) -> io::Result<()> {
-        let (dir, old) = (
-            self.dir.join(FORK_MARKERS_DIR),
-            self.with_partition_state(partition, |it| it.history_forks.clone()),
-        );
+        let dir = self.dir.join(FORK_MARKERS_DIR);
+        let old = self.with_partition_state(partition, |it| it.history_forks.clone());
         let store = move || {
             let new = add_fork_and_drop_redundant(&old, fork);
             let path = |fork: &HistoryFork| dir.join(fork.file_name(partition.incarnation()));
@@ -279,7 +280,8 @@ mod tests {
 
     #[test]
     fn merging_forks_never_raises_the_offset_from_which_an_old_partition_copy_is_distrusted() {
-        let (mut all, mut kept) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut kept = Vec::new();
         for (generation, offset) in (1..).zip((10..30).chain([25, 40, 5, 6])) {
             all.push(HistoryFork { generation, divergence_offset: offset });
             kept = add_fork_and_drop_redundant(

@@ -81,7 +81,8 @@ impl Store {
     /// Stores both copies, unless `change` changes nothing.
     pub(super) async fn save_identity(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
         let mut stored = self.identity.lock().await;
-        let (mut next, dir) = (*stored, self.dir.clone());
+        let mut next = *stored;
+        let dir = self.dir.clone();
         change(&mut next);
         if next != *stored {
             next.sequence += 1;

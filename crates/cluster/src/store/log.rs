@@ -44,7 +44,8 @@ impl RaftLogStorage<Types> for Store {
     where
         I: IntoIterator<Item = Entry> + Send,
     {
-        let (mut state, mut indexes) = (self.state(), Vec::new());
+        let mut state = self.state();
+        let mut indexes = Vec::new();
         for mut entry in entries {
             entry.payload = match entry.payload {
                 EntryPayload::Normal(Command::Send(send)) => {
@@ -130,9 +131,11 @@ impl Store {
         change: impl FnOnce(&mut HardState),
     ) -> io::Result<u64> {
         let save = async {
-            let (mut wal, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
+            let mut wal = self.write_lock.lock().await;
+            let mut pending = PendingCalls::default();
             let mut hard_state = self.state().hard_state.clone();
-            let (id, term) = (hard_state.id, hard_state.vote.map(|it| it.leader_id));
+            let id = hard_state.id;
+            let term = hard_state.vote.map(|it| it.leader_id);
             change(&mut hard_state);
             assert!([0, hard_state.id].contains(&id), "the node's id changes");
             assert!(
@@ -151,7 +154,8 @@ impl Store {
 
     pub(super) async fn truncate_log(&self, from: u64) -> io::Result<()> {
         self.wait_until_all_flushed().await;
-        let (mut wal, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
+        let mut wal = self.write_lock.lock().await;
+        let mut pending = PendingCalls::default();
         wal.add_record(&WalRecord::Truncate(from), &mut pending).await?;
         wal.submit_buffered_messages(&mut pending).await?;
         pending.wait_for_all(self).await?;

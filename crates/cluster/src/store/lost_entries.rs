@@ -75,11 +75,12 @@ impl Store {
     /// Writes the current records to a new segment of the Raft WAL, and deletes the earlier
     /// segments. A crash during the rewrite leaves duplicate entries, which replay tolerates.
     pub(super) async fn rewrite_wal(&self) -> io::Result<()> {
-        let (mut wal, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
+        let mut wal = self.write_lock.lock().await;
+        let mut pending = PendingCalls::default();
         wal.pad_until_segment_sealed(&mut pending).await?;
         pending.wait_for_all(self).await?;
-        let (hard_state, flushed) =
-            (self.state().hard_state.clone(), *self.flushed_below_index.borrow());
+        let hard_state = self.state().hard_state.clone();
+        let flushed = *self.flushed_below_index.borrow();
         let start = wal.add_hard_state(&hard_state, &mut pending).await?;
         let written: Vec<_> = self
             .state()
@@ -87,7 +88,8 @@ impl Store {
             .values()
             .filter_map(|it| Some((it.entry.clone(), it.wal_offset?, it.is_batch_stored_in_wal)))
             .collect();
-        let (mut inline_reader, mut moved) = (InlineBatchReader::default(), Vec::new());
+        let mut inline_reader = InlineBatchReader::default();
+        let mut moved = Vec::new();
         for (entry, at, is_inline) in written {
             moved.push((entry.log_id.index, wal.next_offset));
             let mut inline_at = None;

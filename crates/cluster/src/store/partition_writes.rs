@@ -46,7 +46,8 @@ impl Store {
         last: u64,
         pending: &mut PendingCalls,
     ) -> io::Result<()> {
-        let (mut inline_reader, mut resume) = (InlineBatchReader::default(), 0);
+        let mut inline_reader = InlineBatchReader::default();
+        let mut resume = 0;
         loop {
             let (batch, at) = {
                 let mut state = self.state();
@@ -156,7 +157,8 @@ impl Store {
         &self,
         batch: &Batch,
     ) -> io::Result<StoredBatchComparison> {
-        let (partition, end) = (batch.partition, batch.end.offset);
+        let partition = batch.partition;
+        let end = batch.end.offset;
         if self.with_partition_state(partition, |progress| {
             progress.end_including_batches_without_entries()
         }) < end

@@ -66,7 +66,9 @@ impl<'s> PeerBatchFetcher<'s> {
         if let Some(batch) = self.cached_batches.iter().find(holds) {
             return Ok(batch.clone());
         }
-        let (mut ids, mut is_behind, mut is_deleted) = (self.store.peers.ids(), false, false);
+        let mut ids = self.store.peers.ids();
+        let mut is_behind = false;
+        let mut is_deleted = false;
         ids.retain(|id| !self.failed_peer_awaits_confirmation.contains_key(id));
         for id in ids {
             match self.store.peers.query(id, &PeerQuery::Committed(partition, offset)).await {

@@ -45,7 +45,8 @@ impl RaftLogReader<Types> for Store {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for (_, slot) in
             self.state().entries_by_index.range(start..).take_while(|(index, _)| **index < end)
         {
@@ -58,8 +59,8 @@ impl RaftLogReader<Types> for Store {
                 break;
             }
         }
-        let (mut entries, mut inline_reader) =
-            (Vec::with_capacity(found.len()), InlineBatchReader::default());
+        let mut entries = Vec::with_capacity(found.len());
+        let mut inline_reader = InlineBatchReader::default();
         for (mut entry, inline_at) in found {
             let id = entry.log_id;
             if let Some(batch) =

@@ -237,8 +237,9 @@ impl Store {
     /// Whether the catalog has applied an entry that the log lacks. A crash cannot cause that,
     /// because an entry is applied only after it is flushed.
     fn is_raft_log_behind_catalog(&self) -> bool {
-        let (applied, is_staging, state) =
-            (self.catalog.applied(), self.has_staged_batches(), self.state());
+        let applied = self.catalog.applied();
+        let is_staging = self.has_staged_batches();
+        let state = self.state();
         let imported = state.checkpoint.as_ref().and_then(|checkpoint| checkpoint.catalog.0);
         !is_staging && applied > imported && applied >= Some(state.next_index())
     }
@@ -310,7 +311,8 @@ impl Store {
         flushed_below: u64,
         shortened: HashSet<PartitionIncarnation>,
     ) -> io::Result<u64> {
-        let (is_staging, quarantine) = (self.has_staged_batches(), self.quarantine.lock().await);
+        let is_staging = self.has_staged_batches();
+        let quarantine = self.quarantine.lock().await;
         let mut ends: HashMap<PartitionIncarnation, u64> =
             shortened.into_iter().map(|partition| (partition, 0)).collect();
         {
@@ -325,8 +327,8 @@ impl Store {
                 else {
                     continue;
                 };
-                let (partition, stored) =
-                    (batch.partition, state.partitions[&batch.partition].stored_end_offset);
+                let partition = batch.partition;
+                let stored = state.partitions[&batch.partition].stored_end_offset;
                 if stored >= batch.end.offset {
                     continue;
                 }

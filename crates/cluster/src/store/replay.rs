@@ -117,7 +117,8 @@ impl WalReplay {
     ) -> Result<Option<&'static str>, &'static str> {
         let mut loss = (self.continuity != EntryContinuity::Contiguous)
             .then_some("the entry log lacks entries after the checkpoint");
-        let (next, hard_state) = (self.next_index(), &mut self.state.hard_state);
+        let next = self.next_index();
+        let hard_state = &mut self.state.hard_state;
         let Some(identity) = identity.filter(|it| [0, it.id].contains(&hard_state.id)) else {
             return if self.may_lack_hard_state { Err("its vote is lost") } else { Ok(loss) };
         };

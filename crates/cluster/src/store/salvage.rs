@@ -62,9 +62,8 @@ impl Store {
         anchor: PartitionLogEnd,
         end: u64,
     ) -> io::Result<()> {
-        let (log, stored) = (self.engine_client.log(partition.id()), || {
-            self.state().partition_state_mut(partition).stored_end_offset
-        });
+        let log = self.engine_client.log(partition.id());
+        let stored = || self.state().partition_state_mut(partition).stored_end_offset;
         let mut next = stored();
         while next < end.min(anchor.offset) {
             let batches = self.read_quarantined(partition, next, anchor).await;

@@ -35,7 +35,8 @@ impl StoreState {
         }
         let term = snapshot.meta.last_log_id.map(|last| last.leader_id);
         let is_last = |batch: &Batch| ends.get(&batch.partition) == Some(&batch.end);
-        let (mut is_covered, mut is_proven) = (false, false);
+        let mut is_covered = false;
+        let mut is_proven = false;
         for (_, slot) in
             self.entries_by_index.range(..=snapshot.last_log_index().unwrap_or(0)).rev()
         {
@@ -93,8 +94,8 @@ impl Store {
         let has_next = next.is_some_and(|batch| self.state().has_entry_for_batch(batch));
         let proven = if has_next { gap_end } else { proven.min(gap_end) };
         let inline = self.state().wal_batches_with_wal_offsets(partition, physical_end..proven);
-        let (mut inline_reader, mut pending) =
-            (InlineBatchReader::default(), PendingCalls::default());
+        let mut inline_reader = InlineBatchReader::default();
+        let mut pending = PendingCalls::default();
         for (batch, at) in inline {
             let body = inline_reader.read_batch(&self.wal_client, at, batch.len as usize).await?;
             self.advance_partition_end_to(partition, batch.base, &mut pending).await?;

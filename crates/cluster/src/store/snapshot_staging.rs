@@ -86,7 +86,8 @@ impl Store {
         snapshot: &Checkpoint,
     ) -> io::Result<()> {
         self.sync_staged_batches().await?;
-        let (_write_guard, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
+        let _write_guard = self.write_lock.lock().await;
+        let mut pending = PendingCalls::default();
         let delete = async {
             for &(partition, start) in snapshot.starts.iter().flatten() {
                 let (committed, physical_end) = self.with_partition_state(partition, |it| {
@@ -132,11 +133,9 @@ impl Store {
     ) -> io::Result<()> {
         let batch =
             Batch::new(partition, &BatchHeader::parse(&body).map_err(partition_error(partition))?);
-        let (base, end, committed) = (
-            batch.base,
-            batch.end.offset,
-            self.state().partition_state_mut(partition).committed_end_offset,
-        );
+        let base = batch.base;
+        let end = batch.end.offset;
+        let committed = self.state().partition_state_mut(partition).committed_end_offset;
         if end <= committed {
             return Ok(());
         }
@@ -212,7 +211,8 @@ impl Store {
         if self.state().hard_state.staged != staged {
             self.save_hard_state(|hard_state| hard_state.staged.clone_from(&staged)).await?;
         }
-        let (_write_guard, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
+        let _write_guard = self.write_lock.lock().await;
+        let mut pending = PendingCalls::default();
         for (partition, end) in
             staged.into_iter().filter(|(partition, _)| self.is_current_incarnation(*partition))
         {
@@ -274,10 +274,8 @@ impl Store {
             (state.resync_consumer_offsets_at_index, state.snapshots_installed) =
                 (Some(0), state.snapshots_installed + 1);
         }
-        let (starts, mut pending) = (
-            partitions.iter().map(|partition| (*partition, 0)).collect::<Vec<_>>(),
-            PendingCalls::default(),
-        );
+        let starts = partitions.iter().map(|partition| (*partition, 0)).collect::<Vec<_>>();
+        let mut pending = PendingCalls::default();
         boxed(self.raise_start_offsets(&starts, &mut pending)).await?;
         pending.wait_for_all(self).await?;
         drop(write_guard);

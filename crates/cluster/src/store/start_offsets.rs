@@ -106,7 +106,8 @@ impl Store {
                 stored: bounds.start..bounds.end,
             }))
         };
-        let (mut ranges, mut partitions) = (Vec::new(), self.partitions());
+        let mut ranges = Vec::new();
+        let mut partitions = self.partitions();
         partitions.retain(|partition| {
             self.with_partition_state(*partition, |progress| progress.stored_end_offset > 0)
         });

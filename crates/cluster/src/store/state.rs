@@ -254,7 +254,8 @@ impl StoreState {
 
     /// Recomputes each partition's `end_in_raft_log` from the entries that are not applied yet.
     pub(super) fn recompute_partition_ends_from_entries(&mut self) {
-        let (first, slots) = (self.next_to_apply(), &self.entries_by_index);
+        let first = self.next_to_apply();
+        let slots = &self.entries_by_index;
         for progress in self.partitions.values_mut() {
             progress.end_in_raft_log = progress.applied_end;
             progress

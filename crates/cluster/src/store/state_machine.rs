@@ -80,8 +80,8 @@ impl Store {
         let Some(last) = chunk.last().map(|(entry, _)| entry.log_id) else { return Ok(()) };
         self.wait_until_flushed(last.index).await;
         let mut write_guard = self.write_lock.lock().await;
-        let (mut touched, mut pending) =
-            (LastEntryIndexByPartition::new(), PendingCalls::for_applying_entries());
+        let mut touched = LastEntryIndexByPartition::new();
+        let mut pending = PendingCalls::for_applying_entries();
         let mut outcomes = Vec::with_capacity(chunk.len());
         for (entry, responder) in &chunk {
             if batch_of(entry).is_none() {
@@ -232,10 +232,8 @@ impl Store {
         pending: &mut PendingCalls,
     ) -> io::Result<()> {
         for (partition, index) in std::mem::take(touched) {
-            let (log, end) = (
-                self.engine_client.log(partition.id()),
-                self.state().partition_state_mut(partition).applied_end.offset,
-            );
+            let log = self.engine_client.log(partition.id());
+            let end = self.state().partition_state_mut(partition).applied_end.offset;
             // Raise the visible offset before appending, because only visible batches may use the
             // journal.
             pending.submit(Some(partition), || log.set_visible(end)).await;
@@ -259,7 +257,8 @@ impl Store {
         version: u64,
         bytes: Bytes,
     ) -> io::Result<()> {
-        let (record, contents) = (Arc::clone(&self.embedder_state), bytes.clone());
+        let record = Arc::clone(&self.embedder_state);
+        let contents = bytes.clone();
         run_blocking(move || record.replace(&contents)).await?;
         self.state().versioned_embedder_state = (version, bytes);
         Ok(())

@@ -30,8 +30,8 @@ impl StoredClusterMetadata {
     /// Loads the metadata as of the last checkpoint. Returns `None` unless the cluster's directory
     /// `dir` has a member's identity and a checkpoint. Blocks.
     pub(crate) fn load_from_checkpoint(dir: &Path) -> Option<StoredClusterMetadata> {
-        let (identity, checkpoint) =
-            (Identity::load(dir)?, Checkpoint::load_and_repair_copies(dir).ok()??);
+        let identity = Identity::load(dir)?;
+        let checkpoint = Checkpoint::load_and_repair_copies(dir).ok()??;
         let members = checkpoint.meta.last_membership.nodes();
         Some(StoredClusterMetadata {
             node_id: identity.id,

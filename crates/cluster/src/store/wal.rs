@@ -139,8 +139,8 @@ impl WalWriter {
         record: &WalRecord,
         pending: &mut PendingCalls,
     ) -> io::Result<u64> {
-        let (at, bytes) =
-            (self.next_offset, postcard::to_stdvec(record).map_err(io::Error::other)?);
+        let at = self.next_offset;
+        let bytes = postcard::to_stdvec(record).map_err(io::Error::other)?;
         self.add_message(record.required_feature_level() as u128, &bytes, pending)
             .await
             .map(|()| at)
@@ -201,7 +201,8 @@ impl WalWriter {
             let mut admitted = admit(&batch).map_err(io::Error::other)?;
             let header = admitted.stamp(WAL_PARTITION.partition.into(), base, self.last_timestamp);
             batch[..BATCH_HEADER_LEN].copy_from_slice(&header);
-            let (log, batch) = (self.client.log(WAL_PARTITION), Bytes::from(batch));
+            let log = self.client.log(WAL_PARTITION);
+            let batch = Bytes::from(batch);
             pending.submit(None, || log.append_stamped(batch.clone(), Ack::Durable)).await;
         }
         Ok(())

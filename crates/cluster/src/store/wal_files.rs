@@ -88,7 +88,8 @@ pub(super) fn read_records(dir: &Path, mut visit: impl FnMut(ReplayItem)) -> io:
         let name = path.file_name().and_then(|name| parse_file_name(name.to_str()?));
         matches!(name, Some((_, FileKind::Log)))
     };
-    let (mut paths, mut end) = (list_files(&partition_dir(&dir.join(DIR_NAME)))?, None);
+    let mut paths = list_files(&partition_dir(&dir.join(DIR_NAME)))?;
+    let mut end = None;
     paths.retain(is_log);
     paths.sort_unstable();
     for path in paths {
@@ -139,7 +140,8 @@ pub(super) fn has_lost_tail(dir: &Path, end: u64, next_index: u64) -> io::Result
 /// Preserves the log's files as hard links in `damaged/`, replacing any that were kept after
 /// earlier damage.
 pub(super) fn preserve_damaged_files(dir: &Path) -> io::Result<()> {
-    let (log, kept) = (partition_dir(&dir.join(DIR_NAME)), dir.join(names::DAMAGED_ENTRY_LOG_DIR));
+    let log = partition_dir(&dir.join(DIR_NAME));
+    let kept = dir.join(names::DAMAGED_ENTRY_LOG_DIR);
     remove_dir_if_exists(&kept)?;
     for (from, to) in ["", QUARANTINE_DIR].map(|name| (log.join(name), kept.join(name))) {
         proven::create_dir(&to, 0o777)?;

@@ -38,7 +38,8 @@ impl Store {
             mpsc::channel::<(Vec<WriteJob>, PendingCalls)>(WRITE_GROUPS_IN_FLIGHT_MAX);
         let write = async {
             while let Ok(permit) = written.reserve().await {
-                let (mut group, mut pending) = (Vec::new(), PendingCalls::default());
+                let mut group = Vec::new();
+                let mut pending = PendingCalls::default();
                 jobs.recv_many(&mut group, 256).await;
                 let mut wal = self.write_lock.lock().await;
                 for index in group.iter().flat_map(|job| &job.entry_indexes) {
@@ -103,8 +104,8 @@ impl Store {
                 inline_at = Some(wal.add_inline_batch(body, pending).await?);
             }
         }
-        let (bytes, flushed) =
-            (estimated_bytes(&entry, inline_at.is_some()), *self.flushed_below_index.borrow());
+        let bytes = estimated_bytes(&entry, inline_at.is_some());
+        let flushed = *self.flushed_below_index.borrow();
         let at = wal.add_record(&WalRecord::Entry { entry, inline_at, flushed }, pending).await?;
         let mut state = self.state();
         state.wal_bytes_since_checkpoint += bytes;

@@ -56,7 +56,8 @@ fn main() -> ExitCode {
     };
     let (summary, done) = campaign.run();
     println!("{summary}");
-    let (seed, runtime) = (args.seed, runtime::chosen());
+    let seed = args.seed;
+    let runtime = runtime::chosen();
     println!("seeds from {seed}, runtime {runtime}, {:.0} s", begin.elapsed().as_secs_f64());
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -174,7 +174,9 @@ fn run_campaign(run: CampaignArgs) -> Result<(), RoundError> {
     let mut harnesses = Vec::new();
     for fs in systems {
         let pristine = fs.create_image(&work_dir)?;
-        let (program, work_dir, keep) = (current_program()?, work_dir.clone(), keep.clone());
+        let program = current_program()?;
+        let work_dir = work_dir.clone();
+        let keep = keep.clone();
         let CampaignArgs { cuts, lies: ignored_flushes, journal, .. } = run;
         let harness = Harness {
             program,
@@ -208,7 +210,8 @@ fn run_campaign(run: CampaignArgs) -> Result<(), RoundError> {
         let stats = if run.replica { replica_stats.to_string() } else { stats.to_string() };
         println!("{}: {stats}", harness.fs.name());
     }
-    let (seed, runtime) = (run.seed, runtime::chosen());
+    let seed = run.seed;
+    let runtime = runtime::chosen();
     println!("seeds from {seed}, runtime {runtime}, {:.0} s", began.elapsed().as_secs_f64());
     done
 }

@@ -170,7 +170,8 @@ fn print_summary(
         cases_with_read_only_partitions: read_only_cases,
         ..
     } = summary;
-    let (ending, seconds) = (end.name(), took.as_secs());
+    let ending = end.name();
+    let seconds = took.as_secs();
     println!(
         "{ending}: {cases} cases, {startups} startups in {seconds} s; {failed_startups} failed with an \
          error that names the file"

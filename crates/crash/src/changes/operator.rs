@@ -110,7 +110,8 @@ impl<'a> SimulatedOperator<'a> {
             return self.create_topic(&topics);
         }
         let any = &topics[self.random.below(topics.len() as u64) as usize];
-        let (topic, count) = (any.id, any.partitions.len() as u32);
+        let topic = any.id;
+        let count = any.partitions.len() as u32;
         match draw {
             0 => self.change_catalog(AdminChange::DeleteTopic { topic }),
             1 => {
@@ -195,7 +196,8 @@ impl<'a> SimulatedOperator<'a> {
             }
             AdminChange::RenameTopic { topic, name } => {
                 let nothing = OptionsBuilder::new();
-                let (name, patch) = (topic_name(name), nothing.block());
+                let name = topic_name(name);
+                let patch = nothing.block();
                 catalog.update_topic(ADMIN_WORKLOAD_STREAM_ID, topic, &name, &patch).wait()?;
             }
             AdminChange::PurgeTopic { topic } => {

@@ -61,7 +61,8 @@ fn read_partition(
     if marks.durable() != marks.appended() {
         return Err(format!("{id}: not fully durable: {marks:?}"));
     }
-    let (start, end) = (marks.start(), marks.appended());
+    let start = marks.start();
+    let end = marks.appended();
     let mut snapshot =
         PartitionSnapshot { start_offset: start, end_offset: end, ..PartitionSnapshot::default() };
     let mut next = start;
@@ -76,8 +77,10 @@ fn read_partition(
             let batch = batch.map_err(|error| poll_error(&error))?;
             let stored = generator.identify_and_verify(id, batch.bytes());
             let stored = stored.map_err(|mismatch| poll_error(&format_args!("{mismatch:?}")))?;
-            let (key, header) = (stored.key, stored.header);
-            let (base, time) = (header.base_offset, header.base_timestamp);
+            let key = stored.key;
+            let header = stored.header;
+            let base = header.base_offset;
+            let time = header.base_timestamp;
             let end = base + u64::from(header.message_count);
             snapshot.batches.push(BatchLocation { key, base, end, time });
         }

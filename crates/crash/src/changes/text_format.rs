@@ -19,7 +19,8 @@ impl fmt::Display for AdminChange {
             AdminChange::AddPartitions { topic, count } => write!(f, "add {topic} {count}"),
             AdminChange::RemovePartitions { topic, count } => write!(f, "remove {topic} {count}"),
             AdminChange::StoreOffset { partition, consumer_id, offset, level } => {
-                let (partition, level) = (partition_name(partition), level_name(*level));
+                let partition = partition_name(partition);
+                let level = level_name(*level);
                 match offset {
                     Some(offset) => write!(f, "store {partition} {consumer_id} {level} {offset}"),
                     None => write!(f, "forget {partition} {consumer_id} {level}"),
@@ -56,8 +57,8 @@ impl AdminChange {
                 count: parse_next(words)?,
             },
             "store" | "forget" => {
-                let (partition, consumer_id) =
-                    (parse_partition_id(words.next()?)?, parse_next(words)?);
+                let partition = parse_partition_id(words.next()?)?;
+                let consumer_id = parse_next(words)?;
                 let level = parse_ack_level(words.next()?)?;
                 let offset = if verb == "store" { Some(parse_next(words)?) } else { None };
                 AdminChange::StoreOffset { partition, consumer_id, offset, level }
@@ -114,13 +115,15 @@ pub(crate) fn parse_snapshot<'a>(
         match keyword {
             "topic" => {
                 let id = parse_next(words)?;
-                let (name, enforce_fsync) = (parse_next(words)?, parse_next(words)?);
+                let name = parse_next(words)?;
+                let enforce_fsync = parse_next(words)?;
                 let topic =
                     TopicSnapshot { name_suffix: name, enforce_fsync, partitions: Vec::new() };
                 snapshot.topics.insert(id, topic);
             }
             "partition" => {
-                let (start, end) = (parse_next(words)?, parse_next(words)?);
+                let start = parse_next(words)?;
+                let end = parse_next(words)?;
                 let partition = PartitionSnapshot {
                     start_offset: start,
                     end_offset: end,
@@ -130,13 +133,15 @@ pub(crate) fn parse_snapshot<'a>(
             }
             "batch" => {
                 let key = BatchKey { producer: parse_next(words)?, number: parse_next(words)? };
-                let (base, end, time) =
-                    (parse_next(words)?, parse_next(words)?, parse_next(words)?);
+                let base = parse_next(words)?;
+                let end = parse_next(words)?;
+                let time = parse_next(words)?;
                 let partition = last_topic(&mut snapshot)?.partitions.last_mut()?;
                 partition.batches.push(BatchLocation { key, base, end, time });
             }
             "stored" => {
-                let (consumer_id, offset) = (parse_next(words)?, parse_next(words)?);
+                let consumer_id = parse_next(words)?;
+                let offset = parse_next(words)?;
                 last_topic(&mut snapshot)?
                     .partitions
                     .last_mut()?
@@ -163,7 +168,9 @@ mod tests {
     #[test]
     fn changes_round_trip_through_text() {
         let partition = PartitionId::new(1, 2, 3);
-        let (topic, count, level) = (4, 2, Ack::Written);
+        let topic = 4;
+        let count = 2;
+        let level = Ack::Written;
         let all = [
             AdminChange::CreateTopic { topic, name: 7, partitions: 0, enforce_fsync: true },
             AdminChange::RenameTopic { topic, name: 8 },

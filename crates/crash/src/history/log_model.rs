@@ -126,7 +126,8 @@ impl LogModel {
 
     /// Returns this partition's part of [`super::History::export_events`].
     pub(super) fn export_events(&self) -> Vec<Event> {
-        let (partition, level) = (self.id, Ack::Durable);
+        let partition = self.id;
+        let level = Ack::Durable;
         let mut exported: Vec<_> = self
             .submissions
             .iter()

@@ -84,8 +84,9 @@ impl History {
     /// Creates the history of an empty data directory. `replay_command` is the command that
     /// reproduces the run.
     pub fn new(generator: BatchGenerator, replay_command: impl Into<String>) -> History {
-        let (replay_command, logs, stream_model) =
-            (replay_command.into(), BTreeMap::new(), StreamModel::default());
+        let replay_command = replay_command.into();
+        let logs = BTreeMap::new();
+        let stream_model = StreamModel::default();
         History { generator, replay_command, crash_count: 0, logs, stream_model }
     }
 

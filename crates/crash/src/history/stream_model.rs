@@ -86,12 +86,16 @@ impl StreamModel {
                 apply_change(&mut self.topics, change, Some(*start))
             }
             Event::AppendSubmitted { partition, key, level } => {
-                let (partition, key, level) = (*partition, *key, *level);
+                let partition = *partition;
+                let key = *key;
+                let level = *level;
                 self.unacknowledged.push_back(Request::Append { partition, key, level });
                 Ok(())
             }
             Event::AppendAcked { partition, key, level, appended } => {
-                let (partition, key, level) = (*partition, *key, *level);
+                let partition = *partition;
+                let key = *key;
+                let level = *level;
                 self.complete_request(&Request::Append { partition, key, level })?;
                 let (enforce_fsync, part) = fsync_flag_and_partition(&mut self.topics, partition)?;
                 let level = effective_ack_level(enforce_fsync, level);
@@ -457,7 +461,8 @@ impl PartitionModel {
                 self.check_start_offset(observed.start_offset, observed.end_offset)?;
             }
         }
-        let (mut next, mut time) = (observed.start_offset, 0);
+        let mut next = observed.start_offset;
+        let mut time = 0;
         for (number, batch) in observed.batches.iter().enumerate() {
             if batch.base != next || batch.time <= time {
                 let expected = format!("offset {next}, and a time after {time}");

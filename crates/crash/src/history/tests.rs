@@ -56,7 +56,8 @@ impl Fixture {
     /// give.
     fn store(&mut self, key: BatchKey) -> Appended {
         let sent = GENERATOR().batch(self.id, key);
-        let (base_offset, base_timestamp) = (self.next_offset, self.next_timestamp);
+        let base_offset = self.next_offset;
+        let base_timestamp = self.next_timestamp;
         let stored = with_stamped_header(&sent, self.id, base_offset, base_timestamp);
         (self.next_offset, self.next_timestamp) = (end_offset(&stored), self.next_timestamp + 1);
         self.stored_batches.push(stored);
@@ -65,7 +66,8 @@ impl Fixture {
     }
 
     fn acknowledge(&mut self, key: BatchKey, appended: Appended) -> Result<(), Violation> {
-        let (partition, level) = (self.id, Ack::Appended);
+        let partition = self.id;
+        let level = Ack::Appended;
         self.history.record_event(&Event::AppendAcked { partition, key, level, appended })
     }
 
@@ -155,7 +157,8 @@ fn with_enforce_fsync_acknowledged_and_polled_batches_must_survive_a_power_cut()
         let mut fixture = Fixture::new(id);
         fixture.submit(key(0), Ack::Appended);
         fixture.store(key(0));
-        let (partition, end) = (id, fixture.next_offset);
+        let partition = id;
+        let end = fixture.next_offset;
         fixture
             .history
             .record_event(&Event::PollServed { partition, end_offset: end })
@@ -169,7 +172,9 @@ fn with_enforce_fsync_acknowledged_and_polled_batches_must_survive_a_power_cut()
 fn batches_before_a_durable_flush_must_survive_a_power_cut() {
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.append(0..3, Ack::Appended);
-    let (partition, end, level) = (NO_FSYNC_PARTITION, fixture.next_offset, Ack::Durable);
+    let partition = NO_FSYNC_PARTITION;
+    let end = fixture.next_offset;
+    let level = Ack::Durable;
     fixture
         .history
         .record_event(&Event::AckLevelReached { partition, end_offset: end, level })

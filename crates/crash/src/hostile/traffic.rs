@@ -164,7 +164,8 @@ impl Traffic {
         let workers: Vec<_> = histories.into_iter().map(pair).collect();
         let mut threads = Vec::new();
         for pair in &workers {
-            let (producer, consumer) = (Arc::clone(pair), Arc::clone(pair));
+            let producer = Arc::clone(pair);
+            let consumer = Arc::clone(pair);
             threads.push(thread::spawn(move || producer.produce(run_number)));
             threads.push(thread::spawn(move || consumer.consume()));
         }
@@ -233,7 +234,9 @@ impl PartitionTrafficState {
     }
 
     fn produce(&self, run_number: u32) -> Result<(), Violation> {
-        let (mut pending, mut poisoned, mut nth) = (VecDeque::new(), false, 0);
+        let mut pending = VecDeque::new();
+        let mut poisoned = false;
+        let mut nth = 0;
         loop {
             if !self.is_stopping() && !poisoned && pending.len() < MAX_APPENDS_IN_FLIGHT {
                 pending.push_back(self.submit_append(run_number, nth)?);
@@ -271,7 +274,9 @@ impl PartitionTrafficState {
 
     /// Waits for an append's response and records it. Returns whether the partition is poisoned.
     fn await_append_and_check_poisoned(&self, pending: PendingAppend) -> Result<bool, Violation> {
-        let (partition, key, counters) = (self.id, pending.key, &self.counters);
+        let partition = self.id;
+        let key = pending.key;
+        let counters = &self.counters;
         let error = match pending.call.wait() {
             Ok(appended) => {
                 let level = ACK_LEVELS[pending.ack_level_index];

@@ -241,7 +241,8 @@ impl RoundRunner<'_> {
 
     /// Runs the checker in a separate thread, because its engine may panic or hang.
     fn run_checker(&mut self, checks: CheckOptions) -> Result<CheckStats, Violation> {
-        let (history, data) = (&mut self.history, self.campaign.data_dir());
+        let history = &mut self.history;
+        let data = self.campaign.data_dir();
         let hangs = history.violation("a checker that terminates", "it hangs");
         let panicked = history.violation("an engine that does not panic", "a panic, shown above");
         thread::scope(|scope| {
@@ -301,7 +302,8 @@ impl RoundRunner<'_> {
 
     /// Copies the data directory as the killed process left it, for debugging.
     fn copy_data_dir_for_debugging(&self) -> Result<(), CampaignFailure> {
-        let (from, to) = (self.campaign.data_dir(), self.campaign.pre_recovery_copy_path());
+        let from = self.campaign.data_dir();
+        let to = self.campaign.pre_recovery_copy_path();
         remove_dir_if_exists(&to)?;
         let copied = Command::new("cp").args(["-a", "--"]).arg(&from).arg(&to).status();
         match copied.map_err(|error| CampaignFailure::Io(to.clone(), error))? {

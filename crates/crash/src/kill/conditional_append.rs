@@ -56,7 +56,9 @@ impl ConditionalAppendCampaign {
         if data.exists() {
             fs::remove_dir_all(&data)?;
         }
-        let (mut random, mut next, mut repeated) = (Rng::new(self.seed), 0, 0);
+        let mut random = Rng::new(self.seed);
+        let mut next = 0;
+        let mut repeated = 0;
         for _ in 0..self.rounds {
             let mut writer = Command::new(env::current_exe()?)
                 .args(["once", &runtime::command_line_flag(), &format!("--write-from={next}")])
@@ -95,7 +97,8 @@ impl ConditionalAppendCampaign {
     /// closed.
     fn append_until_killed(&self, mut offset: u64) -> Result<(), Box<dyn Error>> {
         let (engine, id) = self.open()?;
-        let (client, mut calls) = (engine.client(), VecDeque::new());
+        let client = engine.client();
+        let mut calls = VecDeque::new();
         let incarnation = client.catalog().incarnation(id).ok_or("the partition is missing")?;
         loop {
             while calls.len() < MAX_APPENDS_IN_FLIGHT {
@@ -116,7 +119,8 @@ impl ConditionalAppendCampaign {
     }
 
     fn verify(&self, acked_end_offset: u64) -> Result<(), Box<dyn Error>> {
-        let ((engine, id), mut offset) = (self.open()?, 0);
+        let (engine, id) = self.open()?;
+        let mut offset = 0;
         let end = engine.client().watermarks(id).wait()?.appended();
         if end < acked_end_offset {
             return Err(

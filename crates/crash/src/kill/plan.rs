@@ -67,7 +67,8 @@ impl RoundPlan {
             };
             runs.push(PlannedRun { kill_point, only_opens, setup: None });
         }
-        let (reopens, shards) = (random.once_in(4), random.between(1, 3) as usize);
+        let reopens = random.once_in(4);
+        let shards = random.between(1, 3) as usize;
         let reopen_setup = reopens.then_some(Setup::without_journal(shards + 1));
         RoundPlan { runs, reopen_setup, checker_setup: Setup::without_journal(shards) }
     }
@@ -75,8 +76,8 @@ impl RoundPlan {
     /// Like [`RoundPlan::generate`], but with a random setup, usually with journals, for each
     /// startup.
     pub(super) fn generate_with_journal(seed: u64, round: u64) -> RoundPlan {
-        let (mut plan, mut random) =
-            (RoundPlan::generate(seed, round), Rng::from_words(&[seed, round, 1]));
+        let mut plan = RoundPlan::generate(seed, round);
+        let mut random = Rng::from_words(&[seed, round, 1]);
         for run in &mut plan.runs {
             run.setup = Some(Setup::random(&mut random));
             match &mut run.kill_point {

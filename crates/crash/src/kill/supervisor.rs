@@ -76,8 +76,8 @@ pub(super) fn run_writer_until_kill_point(
         engine_has_opened: false,
     };
     let end = monitor.wait_for_kill_point();
-    let (had_opened, killed) =
-        (monitor.engine_has_opened, matches!(end, WaitOutcome::KillPointReached));
+    let had_opened = monitor.engine_has_opened;
+    let killed = matches!(end, WaitOutcome::KillPointReached);
     if killed || matches!(end, WaitOutcome::Hung) {
         child.0.kill()?;
     }

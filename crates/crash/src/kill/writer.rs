@@ -152,16 +152,20 @@ impl WriterRun {
         let mut threads = Vec::new();
         for nth in 0..self.producers {
             let number = nth * 3;
-            let (client, shared) = (engine.client(), Arc::clone(workload));
+            let client = engine.client();
+            let shared = Arc::clone(workload);
             threads.push(thread::spawn(move || producer::run_blocking(number, &client, &shared)));
-            let (client, shared) = (engine.client(), Arc::clone(workload));
+            let client = engine.client();
+            let shared = Arc::clone(workload);
             threads
                 .push(thread::spawn(move || producer::run_pipelined(number + 1, &client, &shared)));
             producer::start_on_shard(number + 2, &engine, Arc::clone(workload));
         }
-        let (client, shared) = (engine.client(), Arc::clone(workload));
+        let client = engine.client();
+        let shared = Arc::clone(workload);
         threads.push(thread::spawn(move || reader::run_reader(&client, &shared)));
-        let (client, shared) = (engine.client(), Arc::clone(workload));
+        let client = engine.client();
+        let shared = Arc::clone(workload);
         threads.push(thread::spawn(move || {
             let operator = SimulatedOperator::new(
                 &client,
@@ -174,7 +178,8 @@ impl WriterRun {
             }
         }));
         if self.setup.journal_bytes.is_some() {
-            let (client, shared) = (engine.client(), Arc::clone(workload));
+            let client = engine.client();
+            let shared = Arc::clone(workload);
             threads.push(thread::spawn(move || {
                 JournalStats::report_periodically(&client, || shared.is_stopping())
             }));

@@ -107,7 +107,8 @@ impl RecordedLoopDevice {
     ) -> Result<RecordedLoopDevice, HarnessError> {
         let dir = tempfile::Builder::new().prefix("device-").tempdir_in(work);
         let dir = dir.map_err(|error| HarnessError::new("make a directory", work, &error))?;
-        let (fuse, point) = (dir.path().join("fuse"), dir.path().join("disk"));
+        let fuse = dir.path().join("fuse");
+        let point = dir.path().join("disk");
         for made in [&fuse, &point] {
             fs::create_dir(made).map_err(|error| HarnessError::new("make", made, &error))?;
         }

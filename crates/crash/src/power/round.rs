@@ -280,7 +280,8 @@ impl Harness {
     fn add_image_path_to_error(&self, failed: RoundError, case: &ImageToCheck<'_>) -> RoundError {
         match failed {
             RoundError::Harness(HarnessError { action: doing, reason: what }) => {
-                let (seed, kept) = (case.seed, self.failure_dir(case.seed));
+                let seed = case.seed;
+                let kept = self.failure_dir(case.seed);
                 let what = format!("{what}\n  seed {seed}; the image is in {}", kept.display());
                 RoundError::Harness(HarnessError { action: doing, reason: what })
             }

@@ -134,7 +134,8 @@ pub fn supervise(
 ) -> std::io::Result<ProcessResult> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
-    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     let (opened, has_opened) = std::sync::mpsc::channel();
     let reader_recording = recording.clone();
     let stdout_reader = thread::spawn(move || {
@@ -210,7 +211,8 @@ mod tests {
 
     fn acked_event(nth: u32) -> Event {
         let appended = Appended { base_offset: nth.into(), base_timestamp: 1, message_count: 1 };
-        let (partition, key) = (PARTITION, BatchKey::new(0, 0, nth));
+        let partition = PARTITION;
+        let key = BatchKey::new(0, 0, nth);
         Event::AppendAcked { partition, key, level: Ack::Durable, appended }
     }
 

@@ -159,7 +159,8 @@ impl Producer<'_> {
     /// polls the log's end instead, which proves durability too.
     fn record_watermarks(&mut self, random: &mut Rng) -> Result<(), String> {
         let describe = |error: &dyn std::error::Error| format!("{}: {error}", self.partition);
-        let (partition, client) = (self.partition, self.client);
+        let partition = self.partition;
+        let client = self.client;
         if self.enforce_fsync && random.once_in(2) {
             let marks = client.watermarks(partition).wait().map_err(|error| describe(&error))?;
             let Some(last) = marks.durable().checked_sub(1) else { return Ok(()) };

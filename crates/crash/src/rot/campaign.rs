@@ -103,7 +103,8 @@ impl<'a> Campaign<'a> {
         let working_copy = WorkingCopy::new(&reference.dir, scratch)?;
         let summary =
             CampaignStats { journal: reference.journal_stats, ..CampaignStats::default() };
-        let (rng, failures) = (Rng::new(seed), Vec::new());
+        let rng = Rng::new(seed);
+        let failures = Vec::new();
         Ok(Campaign {
             undamaged_dir: reference,
             working_copy,
@@ -149,7 +150,8 @@ impl<'a> Campaign<'a> {
             for _ in
                 0..if targets_engine_files { 1 } else { 3 * self.undamaged_dir.partitions.len() }
             {
-                let (reference, rng) = (self.undamaged_dir, &mut self.rng);
+                let reference = self.undamaged_dir;
+                let rng = &mut self.rng;
                 cases.push(match (targets_engine_files, rng.below(4)) {
                     (_, 0) => file_fault::random_case(reference, rng, targets_engine_files),
                     (true, _) => corruption::random_top_level_file_case(reference, rng)?,
@@ -171,7 +173,8 @@ impl<'a> Campaign<'a> {
         &mut self,
         mut progress: impl FnMut(CampaignStats, usize),
     ) -> io::Result<()> {
-        let (reference, rng) = (self.undamaged_dir, &mut self.rng);
+        let reference = self.undamaged_dir;
+        let rng = &mut self.rng;
         let mut cases = file_fault::all_cases(reference, rng, false);
         cases.extend(file_fault::all_cases(reference, rng, true));
         cases.extend(journal_fault::all_cases(reference, rng));
@@ -197,7 +200,8 @@ impl<'a> Campaign<'a> {
     /// remaining cases.
     fn run_round_and_return_remaining_cases(&mut self, cases: Vec<FaultCase>) -> Vec<FaultCase> {
         let mut round: Vec<(FaultCase, Vec<(usize, ExpectedDamage)>)> = Vec::new();
-        let (mut rest, mut engine_file_case) = (Vec::new(), None);
+        let mut rest = Vec::new();
+        let mut engine_file_case = None;
         let mut taken = vec![false; self.undamaged_dir.partitions.len()];
         for case in cases {
             if engine_file_case.is_some() || taken.iter().all(|taken| *taken) {

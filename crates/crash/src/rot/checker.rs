@@ -196,7 +196,8 @@ impl<'a> PartitionChecker<'a> {
             .expected_batches_with_original_index
             .iter()
             .filter(|(_, stored)| !read.served_base_offsets.contains(&stored.base_offset));
-        let (missing, reported_corrupt) = (missing.count(), !read.corrupt_offset_ranges.is_empty());
+        let missing = missing.count();
+        let reported_corrupt = !read.corrupt_offset_ranges.is_empty();
         let reported = match open_result {
             PartitionOpenResult::Clean | PartitionOpenResult::DeferredUntilFirstUse => false,
             PartitionOpenResult::Failed(_) => true,
@@ -255,7 +256,8 @@ impl<'a> PartitionChecker<'a> {
         open_result: &PartitionOpenResult<'_>,
         read: &ReadResult,
     ) -> Result<(), Violation> {
-        let (reported_corrupt, served) = (&read.corrupt_offset_ranges, &read.served_base_offsets);
+        let reported_corrupt = &read.corrupt_offset_ranges;
+        let served = &read.served_base_offsets;
         if self.allowed_damage.leaves_log_intact() && !reported_corrupt.is_empty() {
             return Err(format!(
                 "its log is intact, but {reported_corrupt:?} were reported as corrupt"
@@ -347,7 +349,8 @@ impl<'a> PartitionChecker<'a> {
                 Ok(())
             }
             other => {
-                let (time, base) = (stored.base_timestamp, stored.base_offset);
+                let time = stored.base_timestamp;
+                let base = stored.base_offset;
                 Err(format!("looked up by time {time}, offset {base}: {other:?}"))
             }
         }
@@ -360,7 +363,8 @@ impl<'a> PartitionChecker<'a> {
         let appended = client.append(id, bytes.clone(), Ack::Durable).wait();
         let appended = appended.map_err(|error| format!("an append: {error}"))?;
         if appended.base_offset < self.first_unassigned_offset {
-            let (given, end) = (appended.base_offset, self.first_unassigned_offset);
+            let given = appended.base_offset;
+            let end = self.first_unassigned_offset;
             return Err(format!("offset {given} was assigned twice, {end} is the end"));
         }
         if appended.base_timestamp <= self.max_timestamp {
@@ -389,7 +393,8 @@ impl<'a> PartitionChecker<'a> {
 
     /// Polls from `offset` to the end, and compares each batch with the one expected at its offset.
     fn read_to_end(&self, client: &Client, offset: u64) -> Result<ReadResult, Violation> {
-        let (id, expected) = (self.partition.id, self.expected_by_offset());
+        let id = self.partition.id;
+        let expected = self.expected_by_offset();
         let mut reading = ReadResult { end_offset: offset, ..ReadResult::default() };
         loop {
             let at = reading.end_offset;

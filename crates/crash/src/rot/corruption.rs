@@ -249,7 +249,8 @@ pub(super) fn all_top_level_file_cases(
 ) -> io::Result<Vec<FaultCase>> {
     let mut cases = Vec::new();
     for name in TOP_LEVEL_FILES {
-        let (file, contents) = (PathBuf::from(name), fs::read(reference.dir.join(name))?);
+        let file = PathBuf::from(name);
+        let contents = fs::read(reference.dir.join(name))?;
         let sectors = (0..contents.len() as u64).step_by(SECTOR_BYTES as usize);
         for sector in sectors.map(|at| at / SECTOR_BYTES) {
             cases.push(FaultCase(Fault::Corruption(Corruption::ZeroedSector {

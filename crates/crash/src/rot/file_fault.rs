@@ -141,7 +141,8 @@ pub(super) fn random_case(
         let is_rare = kind == HugeSegmentAfterLogEnd && !rng.once_in(16);
         if (target == TargetFile::TopLevel) == targets_engine_files && !is_rare {
             let partition = rng.below(reference.partitions.len() as u64) as usize;
-            let (segment, seed) = (rng.below(3) as usize, rng.next_u64());
+            let segment = rng.below(3) as usize;
+            let seed = rng.next_u64();
             return FaultCase(Fault::WholeFile(FileFault {
                 kind,
                 target,
@@ -189,7 +190,8 @@ impl FileFault {
         let [kind, target, partition, segment, seed] = words[..] else { return None };
         let (kind, _, targets) = *FAULT_KINDS.iter().find(|(_, name, _)| *name == kind)?;
         let (target, _) = *TARGET_NAMES.iter().find(|(_, name)| *name == target)?;
-        let (partition, segment) = (partition.parse().ok()?, segment.parse().ok()?);
+        let partition = partition.parse().ok()?;
+        let segment = segment.parse().ok()?;
         let seed = seed.parse().ok()?;
         targets.contains(&target).then_some(FileFault {
             kind,
@@ -247,7 +249,8 @@ impl FileFault {
         let segment = self.segment_base_offset(owner);
         let batches: Vec<_> =
             owner.batches.iter().filter(|b| b.segment_base_offset == segment).collect();
-        let (first, last) = (batches[0].base_offset, batches[batches.len() - 1].base_offset);
+        let first = batches[0].base_offset;
+        let last = batches[batches.len() - 1].base_offset;
         first + 1 + self.seed % (last - first - 1)
     }
 

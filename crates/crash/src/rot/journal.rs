@@ -83,7 +83,9 @@ impl UndamagedJournal {
             return Err(invalid("it is damaged, or its head lags"));
         }
         let byte = |position: u64| (JOURNAL_RING_AT + position % head.size) as usize;
-        let (mut records, mut group, mut end) = (Vec::new(), head.start, head.start);
+        let mut records = Vec::new();
+        let mut group = head.start;
+        let mut end = head.start;
         for record in scan.records {
             // Records of a group follow each other without a gap.
             if record.position != end {

@@ -180,7 +180,8 @@ impl JournalFault {
     /// Returns the file's contents after the fault.
     fn file_contents_after_fault(&self, reference: &ReferenceDir) -> Vec<u8> {
         let mut bytes = self.journal(reference).bytes.to_vec();
-        let (mut rng, ring) = (Rng::new(self.seed), RING_START_POSITION..bytes.len());
+        let mut rng = Rng::new(self.seed);
+        let ring = RING_START_POSITION..bytes.len();
         let target = self.target_record(reference, &mut rng);
         let mut within = |range: Range<usize>| range.start + rng.below(range.len() as u64) as usize;
         let target_range = match (self.kind, target) {
@@ -201,8 +202,9 @@ impl JournalFault {
             ) => one.record_header_range.start..one.batch_byte_range.end,
             (_, Some(record)) => record.batch_byte_range.clone(),
         };
-        let (at, bit, field) =
-            (within(target_range), 1 << within(0..8), within(0..FILE_HEADER_USED_BYTES));
+        let at = within(target_range);
+        let bit = 1 << within(0..8);
+        let field = within(0..FILE_HEADER_USED_BYTES);
         match self.kind {
             JournalFaultKind::FileRemoved => bytes.clear(),
             JournalFaultKind::BitFlipInOneFileHeaderCopy => {
@@ -225,12 +227,14 @@ impl JournalFault {
     }
 
     fn assess_damage(&self, reference: &ReferenceDir) -> JournalDamage {
-        let (journal, after) = (self.journal(reference), self.file_contents_after_fault(reference));
+        let journal = self.journal(reference);
+        let after = self.file_contents_after_fault(reference);
         let is_changed =
             |range: &Range<usize>| after.get(range.clone()) != journal.bytes.get(range.clone());
         let is_head_lost =
             is_changed(&(0..SLOT_LEN)) && is_changed(&(SLOT_LEN..RING_START_POSITION));
-        let (mut record_states, mut broken_group) = (Vec::new(), None);
+        let mut record_states = Vec::new();
+        let mut broken_group = None;
         let mut hidden_group = None;
         for record in &journal.records {
             // Recovery locates a record by the lengths in the preceding headers of its group.
@@ -285,13 +289,11 @@ impl JournalFault {
         &self,
         reference: &ReferenceDir,
     ) -> Vec<(usize, ExpectedDamage)> {
-        let (
-            journal,
-            JournalDamage {
-                record_states,
-                first_record_after_unattributable_loss: first_record_after_loss,
-            },
-        ) = (self.journal(reference), self.assess_damage(reference));
+        let journal = self.journal(reference);
+        let JournalDamage {
+            record_states,
+            first_record_after_unattributable_loss: first_record_after_loss,
+        } = self.assess_damage(reference);
         let of = |number: usize| {
             let batches = &reference.partitions[number].batches;
             let own =
@@ -335,7 +337,8 @@ impl JournalFault {
             record_states,
             first_record_after_unattributable_loss: first_record_after_loss,
         } = self.assess_damage(reference);
-        let (dir, damaged) = (dir.join(JOURNAL_DIR), self.file_contents_after_fault(reference));
+        let dir = dir.join(JOURNAL_DIR);
+        let damaged = self.file_contents_after_fault(reference);
         if dir.join(ACCEPT_LOSS_MARKER_DIR).exists() {
             return Err(format!(
                 "{ACCEPT_LOSS_MARKER_DIR} was not removed, and would cover a later loss"

@@ -300,7 +300,8 @@ impl ReferenceDir {
         let read = |shard| UndamagedJournal::read(&dir, (shard, shards), &mut partitions);
         let journals = (0..shards).map(read).collect::<io::Result<_>>()?;
         for ReferencePartition { id, batches, segment_offsets_and_lens: logs, .. } in &partitions {
-            let (batches, logs) = (batches.len(), logs.len());
+            let batches = batches.len();
+            let logs = logs.len();
             if batches as u64 != BATCHES_PER_PARTITION || logs < 3 {
                 return Err(io::Error::other(format!("{id}: {batches} batches in {logs} logs")));
             }
@@ -361,7 +362,8 @@ impl ReferencePartition {
             let (batch, remainder) =
                 UnverifiedBatch::split_first(rest).map_err(io::Error::other)?;
             let batch = batch.verify().map_err(io::Error::other)?;
-            let (header, bytes) = (*batch.header(), Bytes::copy_from_slice(batch.bytes()));
+            let header = *batch.header();
+            let bytes = Bytes::copy_from_slice(batch.bytes());
             let sent = reference_batch(self.id, self.batches.len() as u64, self.has_journal);
             let next = self.batches.last().map_or(0, |last| last.end_offset);
             if bytes[BATCH_HEADER_LEN..] != sent[BATCH_HEADER_LEN..] || header.base_offset != next {

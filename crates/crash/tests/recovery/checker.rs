@@ -38,7 +38,8 @@ fn write_data_dir(name: &str) -> (PathBuf, History) {
     let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
     corelog_crash::topics::create_topic(&client, 0, 0, config).expect("the topic is new");
     for nth in 0..BATCH_COUNT {
-        let (key, level) = (key(nth), Ack::Appended);
+        let key = key(nth);
+        let level = Ack::Appended;
         history
             .record_event(&Event::AppendSubmitted { partition: PARTITION, key, level })
             .expect("it is new");
@@ -75,7 +76,8 @@ fn the_checker_accepts_intact_data_across_several_restarts() {
 fn the_checker_detects_an_acknowledged_batch_that_was_never_stored() {
     let (dir, mut history) = write_data_dir("missed");
     let end = history.known_end_offset(PARTITION);
-    let (key, level) = (key(BATCH_COUNT), Ack::Written);
+    let key = key(BATCH_COUNT);
+    let level = Ack::Written;
     history
         .record_event(&Event::AppendSubmitted { partition: PARTITION, key, level })
         .expect("it is new");

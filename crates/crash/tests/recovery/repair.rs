@@ -56,7 +56,9 @@ fn write_batches(dir: &Path) -> usize {
 /// Returns the base offsets of the served batches, and the half-open offset ranges reported as
 /// corrupt.
 fn read_offsets_and_corrupt_ranges(client: &Client) -> (Vec<u64>, Vec<(u64, u64)>) {
-    let (mut served, mut corrupt_ranges, mut at) = (Vec::new(), Vec::new(), 0);
+    let mut served = Vec::new();
+    let mut corrupt_ranges = Vec::new();
+    let mut at = 0;
     loop {
         match client.poll(PARTITION, Poll::offset(at).max_bytes(1 << 20)).wait() {
             Ok(records) if records.is_empty() => return (served, corrupt_ranges),

@@ -25,7 +25,8 @@ pub(crate) fn temp_dir() -> TempDir {
 /// Mounts an empty disk.
 pub(crate) fn mount_disk() -> MountedDisk {
     let dir = temp_dir();
-    let (backing, mount_point) = (dir.path().join("backing"), dir.path().join("point"));
+    let backing = dir.path().join("backing");
+    let mount_point = dir.path().join("point");
     for dir in [&backing, &mount_point] {
         std::fs::create_dir(dir).expect("the directory is new");
     }

@@ -22,7 +22,8 @@ fn run_corelog_powercut(args: &[&str], work: &Path) -> Output {
 
 fn format_output(output: &Output) -> String {
     let Output { status, stdout, stderr } = output;
-    let (stdout, stderr) = (String::from_utf8_lossy(stdout), String::from_utf8_lossy(stderr));
+    let stdout = String::from_utf8_lossy(stdout);
+    let stderr = String::from_utf8_lossy(stderr);
     format!("{status}\n{stdout}{stderr}")
 }
 

@@ -308,7 +308,8 @@ mod tests {
 
     #[test]
     fn the_argument_rules_list_exactly_the_arguments_that_each_command_defines() {
-        let (mut program, mut defined) = (program(), BTreeSet::new());
+        let mut program = program();
+        let mut defined = BTreeSet::new();
         program.build();
         collect_arguments(&program, "", &mut defined);
         let commands = ARGUMENT_RULES.iter().flat_map(|(commands, ..)| commands.split(','));

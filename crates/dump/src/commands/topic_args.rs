@@ -157,8 +157,9 @@ impl TopicArgs {
             unused.extend(selected.filter_map(|(key, names)| {
                 let dir =
                     path.join(data_dir.join(partition_directory(key)).strip_prefix(&root).ok()?);
-                let (id, segments, ignored) =
-                    (Some(u64::from(PartitionKey::unpack(key).partition)), Vec::new(), Vec::new());
+                let id = Some(u64::from(PartitionKey::unpack(key).partition));
+                let segments = Vec::new();
+                let ignored = Vec::new();
                 Some(Partition {
                     dir,
                     id,
@@ -219,7 +220,8 @@ impl TopicArgs {
             }
         }
         for partition in std::mem::take(&mut found.partitions) {
-            let (dir, own) = (&partition.dir, partition_dir(&partition));
+            let dir = &partition.dir;
+            let own = partition_dir(&partition);
             match metadata_files::data_dir_of_partition(own)
                 .and_then(|data_dir| selected.get(&data_dir))
             {

@@ -113,8 +113,8 @@ impl FrameRanges {
         let value = || read_number(header, field);
         match *field {
             batch_header::BATCH_LENGTH => {
-                let (minimum, available) =
-                    (BATCH_BYTES_MIN as u128, (batch_header::LEN + body.len()) as u128);
+                let minimum = BATCH_BYTES_MIN as u128;
+                let available = (batch_header::LEN + body.len()) as u128;
                 match value() {
                     v if v < minimum || v > u128::from(BATCH_BYTES_MAX) => {
                         Some(format!("outside the range {minimum}..={BATCH_BYTES_MAX}"))
@@ -202,9 +202,11 @@ fn annotate_frame(bytes: &[u8], at: usize, index: u32, on: &mut SpanCallback<'_>
         on(field_span(bytes, at, &field, part, error));
     }
     let payload = read_number(bytes, &frame_header::PAYLOAD_LENGTH) as usize;
-    let (body, colour) = (&bytes[frame_header::LEN..], Colour::UserData);
+    let body = &bytes[frame_header::LEN..];
+    let colour = Colour::UserData;
     if payload > 0 {
-        let (at, value) = (at + frame_header::LEN, format!("{payload} bytes"));
+        let at = at + frame_header::LEN;
+        let value = format!("{payload} bytes");
         on(AnnotatedSpan {
             start_position: at,
             len: payload,
@@ -257,7 +259,8 @@ fn annotate_user_headers(
             });
             return;
         }
-        let (kind, data) = (left[0], &left[tagged_field::LEN..end]);
+        let kind = left[0];
+        let data = &left[tagged_field::LEN..end];
         let kind_text = HeaderKind::from_code(kind).map_or("unknown", HeaderKind::name);
         let value = HeaderValueDisplay(&HeaderValue::from_parts(kind, data)).to_string();
         let spans = [
@@ -345,7 +348,8 @@ fn field_span(
 }
 
 fn unparsed_span(at: usize, len: usize, name: &'static str, why: &str) -> AnnotatedSpan {
-    let (value, error) = (format!("{len} bytes"), Some(why.to_string()));
+    let value = format!("{len} bytes");
+    let error = Some(why.to_string());
     AnnotatedSpan {
         start_position: at,
         len,

@@ -64,7 +64,8 @@ fn measure_new_files(files: &mut Vec<Arc<ExpectedFile>>) {
 }
 
 fn sum_up(files: &[Arc<ExpectedFile>]) -> Status {
-    let (mut done, mut total) = (DOWNLOADED_BYTES.load(Ordering::Relaxed), 0_u64);
+    let mut done = DOWNLOADED_BYTES.load(Ordering::Relaxed);
+    let mut total = 0_u64;
     for file in files {
         done = done.saturating_add(file.covered_bytes.load(Ordering::Relaxed));
         total = total.saturating_add(file.len.load(Ordering::Relaxed));

@@ -149,8 +149,9 @@ pub(crate) fn write_batch_row(
     style: Style,
 ) -> io::Result<()> {
     if row_format.ndjson {
-        let (path, journal, header) =
-            (path.to_string_lossy(), row_format.journal_record_info(), header.into());
+        let path = path.to_string_lossy();
+        let journal = row_format.journal_record_info();
+        let header = header.into();
         let names = row_format.names;
         let row =
             BatchRow { schema: JSON_SCHEMA_VERSION, path, position: at, journal, names, header };
@@ -175,8 +176,8 @@ pub(crate) fn write_batch_row(
     )?;
     if !style.omits_detail_columns {
         let sum = format_args!("{:#018x}", header.batch_checksum);
-        let (origin, sum) =
-            (UtcTimestamp(header.origin_timestamp), style.paint(Colour::Checksum, sum));
+        let origin = UtcTimestamp(header.origin_timestamp);
+        let sum = style.paint(Colour::Checksum, sum);
         write!(out, " {} {origin} {} {sum}", name("origin"), name("sum"))?;
     }
     row_format.write_topic(out, style)?;

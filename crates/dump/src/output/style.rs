@@ -136,8 +136,8 @@ mod tests {
 
     #[test]
     fn colour_escape_codes_do_not_count_towards_the_padding_width() {
-        let (plain, on) =
-            (Style::default(), Style { use_colour: true, omits_detail_columns: false });
+        let plain = Style::default();
+        let on = Style { use_colour: true, omits_detail_columns: false };
         assert_eq!(format!("{:>4}|", plain.paint(Colour::Error, 7)), "   7|");
         assert_eq!(format!("{:>4}|", on.paint(Colour::Error, 7)), "\x1b[1;31m   7\x1b[0m|");
     }

@@ -28,7 +28,9 @@ impl fmt::Display for UtcTimestamp {
         let seconds = self.0 / US_PER_SECOND;
         let (year, month, day) = year_month_day(seconds / SECONDS_PER_DAY);
         let of_day = seconds % SECONDS_PER_DAY;
-        let (hour, minute, second) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
+        let hour = of_day / 3600;
+        let minute = of_day / 60 % 60;
+        let second = of_day % 60;
         let us = self.0 % US_PER_SECOND;
         let text =
             format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{us:06}Z");
@@ -140,7 +142,9 @@ mod tests {
     fn civil_date_matches_the_gregorian_calendar_for_800_years() {
         let leap =
             |y: u64| y.is_multiple_of(4) && (!y.is_multiple_of(100) || y.is_multiple_of(400));
-        let (mut year, mut month, mut day) = (1970, 1, 1);
+        let mut year = 1970;
+        let mut month = 1;
+        let mut day = 1;
         for days in 0..2 * DAYS_PER_400_YEARS {
             assert_eq!(year_month_day(days), (year, month, day), "day {days}");
             let length = match month {

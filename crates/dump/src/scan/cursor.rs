@@ -112,10 +112,12 @@ impl<'a> BatchCursor<'a> {
             last_buffered_sort_key_in_export_file: last_sort_key,
             ..
         } = *self;
-        let (file, mut sorted) = (Rc::new(file.clone()), BTreeMap::new());
+        let file = Rc::new(file.clone());
+        let mut sorted = BTreeMap::new();
         let one = std::slice::from_ref(partition);
         for_each_batch(session, one, selection, Order::Forwards, &mut |_, at, batch| {
-            let (position, header) = (at.position, *batch.header());
+            let position = at.position;
+            let header = *batch.header();
             let sort_key = match order {
                 Order::Forwards => (header.base_offset, position),
                 Order::Backwards => (u64::MAX - header.base_timestamp, u64::MAX - position),
@@ -149,7 +151,8 @@ impl<'a> BatchCursor<'a> {
         let BatchCursor { partition, order, batches_per_refill: pass_len, .. } = *self;
         let selection =
             Selection { offsets: self.remaining_offsets.clone(), ..self.selection.clone() };
-        let (entries, one) = (&mut self.buffered_entries, std::slice::from_ref(partition));
+        let entries = &mut self.buffered_entries;
+        let one = std::slice::from_ref(partition);
         for_each_batch(session, one, &selection, order, &mut |_, at, batch| {
             if selection.matches_any_message(&batch, at.start_offset) {
                 let file = match entries.back() {
@@ -162,8 +165,9 @@ impl<'a> BatchCursor<'a> {
                         ),
                     }),
                 };
-                let (position, journal, header) =
-                    (at.position, at.journal_record_incarnation, *batch.header());
+                let position = at.position;
+                let journal = at.journal_record_incarnation;
+                let header = *batch.header();
                 entries.push_back(LocatedBatchHeader {
                     file,
                     position,

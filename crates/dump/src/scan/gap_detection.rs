@@ -230,10 +230,8 @@ impl OffsetGapDetector {
                 self.describe_offsets(&trimmed)
             ))?;
         }
-        let (start, end) = (
-            OffsetGapBound { offset: read.start, adjacent_batch_timestamp: time },
-            OffsetGapBound { offset: read.end, adjacent_batch_timestamp: time },
-        );
+        let start = OffsetGapBound { offset: read.start, adjacent_batch_timestamp: time };
+        let end = OffsetGapBound { offset: read.end, adjacent_batch_timestamp: time };
         let (low, high, offset) = match self.order {
             Order::Forwards => {
                 let low = self.read_up_to.unwrap_or(start);

@@ -115,7 +115,10 @@ impl<'a> IndexChecker<'a> {
             Err(failure) if failure.is_not_found() => (None, IndexState::Missing, None),
             Err(failure) => (None, IndexState::Bad, Some(failure)),
         };
-        let (next_entry_position, batches, next_offset, damaged_from) = (0, 0, 0, None);
+        let next_entry_position = 0;
+        let batches = 0;
+        let next_offset = 0;
+        let damaged_from = None;
         IndexChecker {
             segment,
             durable,

@@ -39,7 +39,8 @@ pub(crate) fn visit_newest_first(
     for (log, cursor) in cursors.iter_mut().enumerate() {
         heads.extend(cursor.next(session)?.map(|entry| keyed(log, entry)));
     }
-    let (mut files, mut retried) = (OpenFiles::default(), None);
+    let mut files = OpenFiles::default();
+    let mut retried = None;
     while let Some(((_, log), entry)) = heads.pop_last() {
         let LocatedBatchHeader { ref file, position, journal_record_incarnation: journal, .. } =
             entry;

@@ -163,7 +163,8 @@ pub(crate) fn read_stored_offsets(dir: &Path, incarnation: Option<u64>) -> Store
         let file = [whole(a), whole(b)].concat();
         Ok(OffsetTable::pick(&file)?.map(|(table, ..)| table))
     };
-    let (path, mut error) = (dir.join(names::CONSUMER_OFFSETS_FILE), None);
+    let path = dir.join(names::CONSUMER_OFFSETS_FILE);
+    let mut error = None;
     let record = TwoSlotRecord::read(&path, OFFSET_TABLE_BYTES_MAX, |bytes| {
         error = OffsetFile::decode(bytes, incarnation).err();
         TwoSlotRecord::decode(bytes, bytes.len() / 2, pick, |table| table.sequence)

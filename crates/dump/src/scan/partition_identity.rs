@@ -99,8 +99,8 @@ impl CatalogPartitionIdentities {
         key: u64,
         incarnations: [u64; 2],
     ) -> Option<IncarnationChangeCause> {
-        let (ours, theirs) =
-            (self.partitions_by_key.get(&key)?, other.partitions_by_key.get(&key)?);
+        let ours = self.partitions_by_key.get(&key)?;
+        let theirs = other.partitions_by_key.get(&key)?;
         if [ours.incarnation, theirs.incarnation] != incarnations {
             None
         } else if self.first_incarnation != other.first_incarnation {

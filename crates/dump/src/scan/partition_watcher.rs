@@ -33,7 +33,8 @@ pub(crate) struct PartitionSnapshot {
 
 impl PartitionSnapshot {
     fn take(listed: &Partition) -> PartitionSnapshot {
-        let (manifest, mut partition) = (current_manifest(listed), listed.clone());
+        let manifest = current_manifest(listed);
+        let mut partition = listed.clone();
         if let Some(now) =
             listed.has_all_segments.then(|| discover::relist_partition(&listed.dir)).flatten()
         {

@@ -84,8 +84,8 @@ pub(crate) fn find_next_batch(
     }
     let damaged_header = header_at(source, from, anchor)?;
     if let Some(damaged_header) = damaged_header {
-        let (next, expected_offset) =
-            (from + damaged_header.batch_length, anchor.map(|anchor| anchor.next_offset));
+        let next = from + damaged_header.batch_length;
+        let expected_offset = anchor.map(|anchor| anchor.next_offset);
         let successor_offset = verified_successor_header_at(source, next, anchor, miss_budget)?
             .map(|header| header.base_offset);
         if successor_offset.is_some()
@@ -401,7 +401,8 @@ fn verified_batch_header_at(
     if source.len() - at < header.batch_length {
         return Ok(None);
     }
-    let (len, read_before) = (source.len(), source.bytes_read());
+    let len = source.len();
+    let read_before = source.bytes_read();
     // Check with the same `Scan` that the walk will use when it resumes here.
     let expect = Expect {
         partition_id: Some(header.partition_id),

@@ -42,7 +42,8 @@ impl ReverseWalk<'_> {
         log: &mut Source,
         mut index: Option<Index>,
     ) -> Result<Flow, Failure> {
-        let (mut upto, mut bytes) = (u64::MAX, 0);
+        let mut upto = u64::MAX;
+        let mut bytes = 0;
         loop {
             let mut from = self.lowest_boundary;
             if let Some(entries) = &mut index {
@@ -77,8 +78,10 @@ impl ReverseWalk<'_> {
         boundaries_max: usize,
     ) -> Result<Flow, Failure> {
         let mut boundaries: Vec<BatchBoundary> = Vec::new();
-        let (mut stride, mut count) = (1u64, 0u64);
-        let (end_offset, on_damage) = (self.end_offset, &mut *self.on_damage);
+        let mut stride = 1u64;
+        let mut count = 0u64;
+        let end_offset = self.end_offset;
+        let on_damage = &mut *self.on_damage;
         walk_from(log, self.expectations, from, &mut |event| {
             let (at, header) = match &event {
                 WalkEvent::Batch { position: at, batch, .. } => (*at, *batch.header()),
@@ -101,8 +104,8 @@ impl ReverseWalk<'_> {
                     });
                 }
                 if count.is_multiple_of(stride) {
-                    let (partition_id, next_offset) =
-                        (Some(header.partition_id), Some(header.base_offset));
+                    let partition_id = Some(header.partition_id);
+                    let next_offset = Some(header.base_offset);
                     boundaries.push(BatchBoundary {
                         position: at,
                         partition_id,
@@ -131,7 +134,8 @@ impl ReverseWalk<'_> {
     /// Visits the batch at `boundary`. Its bytes are read again, so it is verified again.
     fn visit_batch(&mut self, log: &mut Source, boundary: BatchBoundary) -> Result<Flow, Failure> {
         let mut flow = Flow::Continue;
-        let (on_batch, on_damage) = (&mut *self.on_batch_at_position, &mut *self.on_damage);
+        let on_batch = &mut *self.on_batch_at_position;
+        let on_damage = &mut *self.on_damage;
         walk_from(log, self.expectations, boundary, &mut |event| {
             match event {
                 WalkEvent::Batch { position: at, batch, .. } => flow = on_batch(at, batch)?,
@@ -152,7 +156,8 @@ mod tests {
 
     #[test]
     fn all_batches_are_visited_in_reverse_however_few_batch_positions_may_be_buffered() {
-        let (mut bytes, mut expected) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut expected = Vec::new();
         for number in 0..300u64 {
             expected.push((bytes.len() as u64, number));
             bytes.extend(encode_stamped_batch(number, &[&[7; 3][..(number % 4) as usize]]));

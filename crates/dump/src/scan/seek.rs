@@ -81,7 +81,8 @@ impl Index {
 
     /// Returns the number of the last entry that satisfies `predicate`, by binary search.
     fn last_entry_where(&mut self, predicate: impl Fn(&IndexEntry) -> bool) -> Option<u64> {
-        let (mut from, mut to) = (0, self.entry_count);
+        let mut from = 0;
+        let mut to = self.entry_count;
         while from < to {
             let middle = from + (to - from) / 2;
             if predicate(&self.entry(middle)?) {

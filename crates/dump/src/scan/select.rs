@@ -55,8 +55,10 @@ pub(crate) struct UserHeaderFilter {
 impl Selection {
     /// Returns a selection that matches every message.
     pub(crate) fn everything() -> Selection {
-        let (offsets, times) = (0..u64::MAX, 0..u64::MAX);
-        let (ids, keys) = (Vec::new(), Vec::new());
+        let offsets = 0..u64::MAX;
+        let times = 0..u64::MAX;
+        let ids = Vec::new();
+        let keys = Vec::new();
         Selection {
             offsets,
             has_explicit_offset_range: false,

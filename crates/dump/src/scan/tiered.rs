@@ -71,7 +71,8 @@ impl TieringState {
             }
             PublishedSegments::PossiblyAnyBelowOffset(end) => (0, *end, "may be"),
         };
-        let (start, end) = (start.max(lost.start), end.min(lost.end));
+        let start = start.max(lost.start);
+        let end = end.min(lost.end);
         (start < end && !self.dir.join(gap_file_name(lost)).exists()).then(|| {
             format!(
                 "offsets {start} to {} {verb} in the bucket; start the broker with --tier, which \

@@ -92,7 +92,8 @@ pub(crate) fn parse(text: &str) -> Result<TimeRange, String> {
         "" => Ok(TimeBound::UnixMicros(open)),
         text => parse_bound(text, &mut warnings),
     };
-    let (start, end) = (bound(start, 0)?, bound(end, u64::MAX)?);
+    let start = bound(start, 0)?;
+    let end = bound(end, u64::MAX)?;
     if let (TimeBound::UnixMicros(start), TimeBound::UnixMicros(end)) = (start, end)
         && let Some(why) = reversed_range_message(&(start..end))
     {

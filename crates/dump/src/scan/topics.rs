@@ -29,7 +29,8 @@ impl Topics {
     }
 
     fn from_tables(read: &ReadTransaction) -> Result<Topics, Box<dyn Error>> {
-        let (name_len, name_at) = (stream_or_group::NAME_LEN, stream_or_group::FIXED_PART_LEN);
+        let name_len = stream_or_group::NAME_LEN;
+        let name_at = stream_or_group::FIXED_PART_LEN;
         let streams = read_names(read, schema::STREAMS, name_len, name_at)?;
         let groups = read_names(read, schema::GROUPS, name_len, name_at)?;
         let mut names = HashMap::new();

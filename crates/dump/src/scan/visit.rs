@@ -75,7 +75,8 @@ pub(crate) fn for_each_batch(
 ) -> Result<(), Failure> {
     for partition in partitions {
         let selection = &selection.for_partition(partition);
-        let (names, start_offset) = (partition.names.as_deref(), selection.visible_start());
+        let names = partition.names.as_deref();
+        let start_offset = selection.visible_start();
         let on: &mut OnBatch<'_> = &mut |session, at, batch| {
             on(session, BatchLocation { names, start_offset, ..at }, batch)
         };
@@ -84,8 +85,8 @@ pub(crate) fn for_each_batch(
         // it again.
         let relisted =
             backlog.is_journal_in_use.then(|| discover::relist_partition(&partition.dir)).flatten();
-        let (now, expected) =
-            (relisted.as_ref().unwrap_or(partition), segment_base_offset_range(partition));
+        let now = relisted.as_ref().unwrap_or(partition);
+        let expected = segment_base_offset_range(partition);
         if visit_partition(session, now, backlog, expected, selection, order, on)? == Flow::Stop {
             break;
         }
@@ -185,7 +186,8 @@ struct VisitProgress {
 
 impl SegmentBatchVisitor<'_> {
     fn visit_batches(&mut self, order: Order, on: &mut OnBatch<'_>) -> Result<Flow, Failure> {
-        let (segment, access) = (self.segment, self.session.file_access);
+        let segment = self.segment;
+        let access = self.session.file_access;
         let mut source = segment.open(access)?;
         let mut progress = VisitProgress {
             resume_at: None,

@@ -44,7 +44,8 @@ pub(crate) struct Segment {
 impl Segment {
     /// A log file that was found by listing a partition directory.
     pub(crate) fn from_dir_listing(path: PathBuf, offset: u64) -> Segment {
-        let (named_offset, links) = (Some(offset), SymlinkPolicy::Refuse);
+        let named_offset = Some(offset);
+        let links = SymlinkPolicy::Refuse;
         Segment {
             path,
             offset_in_name: named_offset,
@@ -209,7 +210,8 @@ impl Discovery {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
             _ => Path::new("."),
         };
-        let (path, is_index) = (path.to_path_buf(), kind == ContentKind::Index);
+        let path = path.to_path_buf();
+        let is_index = kind == ContentKind::Index;
         let segment = Segment {
             offset_in_name: named_offset,
             temporary_copy: spool,
@@ -322,7 +324,8 @@ impl Discovery {
             self.record_ignored(dir, "it has no file that this command reads");
             return Ok(());
         }
-        let (dir, ignored) = (dir.to_path_buf(), Vec::new());
+        let dir = dir.to_path_buf();
+        let ignored = Vec::new();
         self.partitions.push(Partition {
             dir,
             id: None,
@@ -375,10 +378,12 @@ impl Discovery {
 
     /// Adds a directory that directly contains segments.
     fn add_partition(&mut self, dir: &Path) -> Result<(), Failure> {
-        let (mut segments, mut indexes) = (Vec::new(), Vec::new());
+        let mut segments = Vec::new();
+        let mut indexes = Vec::new();
         let ignored_before = self.ignored_entry_messages.len();
         for (entry, kind) in sorted_dir_entries(dir)? {
-            let (name, path) = (entry.file_name(), entry.path());
+            let name = entry.file_name();
+            let path = entry.path();
             match PartitionDirEntry::classify(name) {
                 PartitionDirEntry::Segment(_) | PartitionDirEntry::Index(_) if !kind.is_file() => {
                     self.record_ignored(&path, "not a regular file")
@@ -417,7 +422,8 @@ impl Discovery {
         for (_, path) in indexes {
             self.record_ignored(&path, "index file without a log file");
         }
-        let (dir, id) = (dir.to_path_buf(), partition_id(dir));
+        let id = partition_id(dir);
+        let dir = dir.to_path_buf();
         let ignored = self.ignored_entry_messages[ignored_before..].to_vec();
         self.partitions.push(Partition {
             dir,

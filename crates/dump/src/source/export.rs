@@ -82,7 +82,8 @@ fn has_nonconsecutive_batches(file: &Segment) -> Result<bool, Failure> {
         source.bypass_page_cache();
     }
     source.set_pattern(AccessPattern::Sparse);
-    let (mut at, mut has_jump) = (0, false);
+    let mut at = 0;
+    let mut has_jump = false;
     let mut previous: Option<BatchHeader> = None;
     // The partition id of the first intact batch.
     let mut partition = None;

@@ -147,7 +147,8 @@ struct Reading {
 
 impl Reading {
     fn take() -> Reading {
-        let (began, start) = (SystemTime::now(), Instant::now());
+        let began = SystemTime::now();
+        let start = Instant::now();
         let table = LockTable::read(|| File::open("/proc/locks"));
         let expires = Instant::now() + REUSE_MIN.max(REUSE_FACTOR * start.elapsed());
         Reading { table, began, expires, mounts: OnceCell::new() }
@@ -243,7 +244,8 @@ mod tests {
     #[test]
     fn an_flock_held_by_this_process_is_detected() {
         let named = tempfile::NamedTempFile::new().unwrap();
-        let (file, path) = (named.as_file(), named.path());
+        let file = named.as_file();
+        let path = named.path();
         let statuses = || {
             forget_locks();
             [flock_status(file, path), flock_status_at(path)]
@@ -282,7 +284,8 @@ mod tests {
 
     #[test]
     fn an_engine_that_starts_after_the_reading_is_detected() {
-        let (file, mut cache) = (tempfile::tempfile().unwrap(), filled_cache());
+        let file = tempfile::tempfile().unwrap();
+        let mut cache = filled_cache();
         file.lock().unwrap();
         file.set_modified(SystemTime::now()).unwrap();
         assert_eq!(cache.refresh_and_look_up(&stat(&file)), FlockStatus::Locked);

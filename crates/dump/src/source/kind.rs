@@ -158,7 +158,8 @@ fn is_index(head: &[u8]) -> bool {
 }
 
 fn has_batch_header_or_only_zeros(source: &mut Source) -> Result<bool, Failure> {
-    let (mut at, mut is_blank) = (0, true);
+    let mut at = 0;
+    let mut is_blank = true;
     while at < source.len().min(HEADER_SEARCH_BYTES) {
         // Windows overlap, so that no header is split.
         let mut window = source.read_window(at, SEARCH_WINDOW_BYTES + BATCH_HEADER_LEN as u64)?;

@@ -73,8 +73,11 @@ impl LockTable {
     ) -> io::Result<Pass> {
         // Each reader has the line of which it has read only the beginning.
         let mut readers = [(open()?, String::new()), (open()?, String::new())];
-        let (mut buffer, mut wanted) = ([0; PART_BYTES], [part_bytes / 2, part_bytes]);
-        let (mut current, mut was_short, mut has_gap) = (0, false, false);
+        let mut buffer = [0; PART_BYTES];
+        let mut wanted = [part_bytes / 2, part_bytes];
+        let mut current = 0;
+        let mut was_short = false;
+        let mut has_gap = false;
         let mut previous_locks = HashSet::<String>::new();
         let mut turn = 0;
         loop {

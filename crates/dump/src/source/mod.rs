@@ -142,7 +142,8 @@ impl Source {
         };
         let progress = FileReadProgress::for_file(path, len);
         let path = path.to_path_buf();
-        let (pattern, step_bytes) = (AccessPattern::Sequential, SEQUENTIAL_READ_BYTES);
+        let pattern = AccessPattern::Sequential;
+        let step_bytes = SEQUENTIAL_READ_BYTES;
         let rereads_left = REREADS_MAX;
         Ok(Source {
             path,

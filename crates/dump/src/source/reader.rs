@@ -59,10 +59,8 @@ impl BlockReader {
             self.fill(input, at, ahead)?;
         }
         let have = (self.buffer_file_position + self.filled_bytes as u64).min(input.len);
-        let (from, to) = (
-            (at - self.buffer_file_position) as usize,
-            (have - self.buffer_file_position) as usize,
-        );
+        let from = (at - self.buffer_file_position) as usize;
+        let to = (have - self.buffer_file_position) as usize;
         Ok(&self.buffer.as_ref()[from.min(to)..to])
     }
 

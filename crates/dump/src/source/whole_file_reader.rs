@@ -47,7 +47,8 @@ pub(super) struct WholeFileReader {
 impl WholeFileReader {
     pub(super) fn new(len: u64) -> WholeFileReader {
         let read_ahead = (len >= READ_AHEAD_FILE_BYTES_MIN).then_some(None);
-        let (buffer, unreadable_blocks) = (Vec::new(), BTreeSet::new());
+        let buffer = Vec::new();
+        let unreadable_blocks = BTreeSet::new();
         WholeFileReader {
             buffer_file_position: 0,
             buffer,
@@ -73,7 +74,8 @@ impl WholeFileReader {
     pub(super) fn unreadable_ranges(&self) -> Vec<Range<u64>> {
         let mut ranges: Vec<Range<u64>> = Vec::new();
         for block in &self.unreadable_block_numbers {
-            let (start, end) = (block * BLOCK_BYTES, (block + 1) * BLOCK_BYTES);
+            let start = block * BLOCK_BYTES;
+            let end = (block + 1) * BLOCK_BYTES;
             match ranges.last_mut() {
                 Some(last) if last.end == start => last.end = end,
                 _ => ranges.push(start..end),

@@ -103,7 +103,8 @@ fn an_invalid_bucket_is_refused_and_nothing_is_created() {
 fn gap_markers_and_saved_manifest_copies_are_reported_but_not_as_stray_objects() {
     let (_scratch, bucket) = unpack_tiered_fixture();
     let incarnation = first_partition_report(&bucket, &[], 0)["incarnation"].as_u64().unwrap();
-    let (path, key) = (bucket.join(manifest_key(incarnation)), kept_manifest_key(incarnation, 7));
+    let path = bucket.join(manifest_key(incarnation));
+    let key = kept_manifest_key(incarnation, 7);
     fs::copy(&path, bucket.join(&key)).unwrap();
     let mut manifest = RemoteManifest::decode(&fs::read(&path).unwrap(), incarnation).unwrap();
     manifest.segments.pop();

@@ -132,15 +132,18 @@ fn add_misplaced_data_cases(cases: &mut DamageCases) {
     cases.add_segment_case("duplicate/all", |s| s.bytes.extend_from_within(..));
     let payloads = || vec![vec![3; 80], vec![4; 80]];
     cases.add_segment_case("foreign/between", move |s| {
-        let (at, time) = (s.batch_ranges[1].start, s.last_timestamp);
+        let at = s.batch_ranges[1].start;
+        let time = s.last_timestamp;
         insert(s, at, batch(8, 2, time, &payloads()));
     });
     cases.add_segment_case("foreign/instead", move |s| {
-        let (range, time) = (s.batch_ranges[1].clone(), s.index[1].base_timestamp);
+        let range = s.batch_ranges[1].clone();
+        let time = s.index[1].base_timestamp;
         s.bytes.splice(range, batch(8, 2, time, &payloads()));
     });
     cases.add_segment_case("foreign/last", move |s| {
-        let (offset, time) = (s.next_offset, s.last_timestamp + 1);
+        let offset = s.next_offset;
+        let time = s.last_timestamp + 1;
         s.bytes.extend(batch(8, offset, time, &payloads()));
     });
     cases.add("foreign/all", |scratch| {
@@ -167,7 +170,8 @@ fn add_misplaced_data_cases(cases: &mut DamageCases) {
         Segment::new(PARTITION_ID, 4, &[2, 2]).write(scratch, PARTITION_DIR);
     });
     cases.add("swapped/segments", |scratch| {
-        let (first, second) = (three_batches(), Segment::new(PARTITION_ID, 6, &[2, 2]));
+        let first = three_batches();
+        let second = Segment::new(PARTITION_ID, 6, &[2, 2]);
         scratch.write_file(&format!("{PARTITION_DIR}/{}", segment_file_name(0)), &second.bytes);
         scratch.write_file(&format!("{PARTITION_DIR}/{}", segment_file_name(6)), &first.bytes);
     });

@@ -15,7 +15,8 @@ const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 fn populated_data_dir() -> ScratchDir {
     let scratch = ScratchDir::new();
     let engine = Engine::builder(scratch.path()).shards(1).open().unwrap();
-    let (client, id) = (engine.client(), PartitionId::new(0, 0, 0));
+    let client = engine.client();
+    let id = PartitionId::new(0, 0, 0);
     client.catalog().create_stream("s").wait().unwrap();
     client.catalog().create_topic("s", "t", TopicConfig::default()).wait().unwrap();
     for _ in 0..3 {
@@ -30,8 +31,8 @@ fn populated_data_dir() -> ScratchDir {
 #[test]
 fn junk_in_the_catalog_offsets_or_manifest_is_damage() {
     let scratch = populated_data_dir();
-    let (offsets, manifest) =
-        (format!("{PARTITION_DIR}/consumer_offsets"), format!("{PARTITION_DIR}/manifest"));
+    let offsets = format!("{PARTITION_DIR}/consumer_offsets");
+    let manifest = format!("{PARTITION_DIR}/manifest");
     for (name, from, junk) in [
         ("catalog.redb", 0, 7),
         ("catalog.redb", 4096, 7),
@@ -54,8 +55,8 @@ fn junk_in_the_catalog_offsets_or_manifest_is_damage() {
 #[test]
 fn a_symlinked_partition_is_verified() {
     let scratch = populated_data_dir();
-    let (partition, elsewhere) =
-        (scratch.path().join(PARTITION_DIR), scratch.path().join("other-disk"));
+    let partition = scratch.path().join(PARTITION_DIR);
+    let elsewhere = scratch.path().join("other-disk");
     fs::rename(&partition, &elsewhere).unwrap();
     symlink(&elsewhere, &partition).unwrap();
     assert_eq!(verify(scratch.path(), 0)[0]["batches"], 3);

@@ -43,7 +43,8 @@ fn the_same_log_is_equal_however_it_is_split_or_padded() {
     // Zeros at the end of a segment that is not the last one.
     scratch.write_file("d/00000000000000000000.log", &[&whole.bytes[..split], &[0; 9000]].concat());
     scratch.write_file("d/00000000000000000005.log", &whole.bytes[split..]);
-    let (b, d) = (scratch.path().join("b"), scratch.path().join("d"));
+    let b = scratch.path().join("b");
+    let d = scratch.path().join("d");
     for one in [&a, &b, &c, &d] {
         for other in [&a, &b, &c, &d] {
             let document = diff(one, other).expect_exit(0).json();
@@ -66,7 +67,8 @@ fn a_changed_byte_is_reported_with_its_position_and_field() {
         let mut bytes = good.clone();
         bytes[at] ^= 0x10;
         let document = expect_difference(&iggy_fixture_partition(), &log(&bytes));
-        let (a, b) = (&document["a"], &document["b"]);
+        let a = &document["a"];
+        let b = &document["b"];
         assert_eq!((&a["position"], &b["position"]), (&at.into(), &at.into()));
         assert_eq!(document["bytes"], at);
         if field != "id" {
@@ -88,7 +90,8 @@ fn a_longer_log_differs_where_the_shorter_one_ends() {
     let long = Segment::new(0, 0, &[2, 2, 2]);
     let mut short = long.clone();
     short.bytes.truncate(long.batch_ranges[2].start);
-    let (a, b) = (long.write(&scratch, "a"), short.write(&scratch, "b"));
+    let a = long.write(&scratch, "a");
+    let b = short.write(&scratch, "b");
     let document = expect_difference(&a, &b);
     assert_eq!((&document["a"]["ended"], &document["b"]["ended"]), (&false.into(), &true.into()));
     assert_eq!(document["a"]["offset"], 4);
@@ -116,8 +119,10 @@ fn run_diff_with_shared_flag(flags: &[&str], a: &Path, b: &Path) -> RunOutput {
 
 #[test]
 fn recreated_or_purged_partitions_are_not_compared_with_their_older_backup() {
-    let ((data, engine), backup) = (populated_engine(false), ScratchDir::new());
-    let (client, catalog) = (engine.client(), engine.client().catalog());
+    let (data, engine) = populated_engine(false);
+    let backup = ScratchDir::new();
+    let client = engine.client();
+    let catalog = engine.client().catalog();
     client.backup(backup.path()).wait().unwrap();
     let config = || TopicConfig { partitions: 2, ..TopicConfig::default() };
     catalog.delete_topic("shop", "orders").wait().unwrap();
@@ -135,14 +140,16 @@ fn recreated_or_purged_partitions_are_not_compared_with_their_older_backup() {
         run_diff_with_shared_flag(&["--json"], data.path(), backup.path()).expect_exit(0).json();
     assert_matches_schema(&document, "diff");
     let partitions = document["partitions"].as_array().unwrap();
-    let (topics, purged) = ("different_topics", "purged");
+    let topics = "different_topics";
+    let purged = "purged";
     assert_eq!(
         Value::from_iter(partitions.iter().map(|it| it["skipped"].clone())),
         json!([topics, topics, purged, purged, null, "different_partitions", topics, topics])
     );
     let text = "different topics with the same id, shop/refunds in A and shop/orders in B";
     for level in ["", "streams/0/topics/0/partitions/1"] {
-        let (a, b) = (data.path().join(level), backup.path().join(level));
+        let a = data.path().join(level);
+        let b = backup.path().join(level);
         assert!(run_diff_with_shared_flag(&[], &a, &b).expect_exit(0).out.contains(text));
         assert!(dump([Path::new("diff"), &a, &b]).expect_exit(1).out.contains(text));
     }

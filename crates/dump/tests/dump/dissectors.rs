@@ -29,7 +29,8 @@ fn the_committed_dissectors_match_the_generator_output() {
 fn imhex_field_offsets_and_sizes(name: &str) -> Vec<(String, usize, usize)> {
     let begin = format!("struct {name} {{\n");
     let text = COMMITTED_IMHEX_PATTERN.split(&begin).nth(1).expect("the struct");
-    let (mut fields, mut at) = (Vec::new(), 0);
+    let mut fields = Vec::new();
+    let mut at = 0;
     for line in text.split("};").next().expect("its end").lines() {
         let mut words = line.split_whitespace();
         let kind = words.next().expect("a type");

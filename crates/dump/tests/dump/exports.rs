@@ -74,7 +74,8 @@ fn an_export_with_gaps_or_repeats_is_read_whole() {
 #[test]
 fn an_export_with_the_name_of_a_segment_gets_a_marker_file() {
     let scratch = ScratchDir::new();
-    let (topic, dir) = (write_topic(&scratch), scratch.path().join("out"));
+    let topic = write_topic(&scratch);
+    let dir = scratch.path().join("out");
     fs::create_dir(&dir).unwrap();
     extract_raw_bytes(&["-o", dir.to_str().unwrap()], &topic);
     let file = dir.join(format!("{:020}.log", 0));
@@ -115,10 +116,8 @@ fn damage_in_an_export_is_reported_and_skipped() {
 fn diff_index_and_show_warn_about_operations_that_do_not_apply_to_an_export() {
     let scratch = ScratchDir::new();
     let bytes = extract_raw_bytes(&[], &write_topic(&scratch));
-    let (all, part) = (
-        scratch.write_file("all", &bytes),
-        scratch.write_file("part", &bytes[..bytes.len() / 3 * 2]),
-    );
+    let all = scratch.write_file("all", &bytes);
+    let part = scratch.write_file("part", &bytes[..bytes.len() / 3 * 2]);
     let output = dump([Path::new("diff"), Path::new("--shared"), &all, &part]).expect_exit(1);
     assert!(
         output.out.starts_with("logs differ") && output.err.contains("no effect"),
@@ -168,7 +167,8 @@ fn a_segment_with_a_gap_is_not_mistaken_for_an_export() {
 fn an_export_is_closed_to_other_users() {
     use std::os::unix::fs::MetadataExt;
     let scratch = ScratchDir::new();
-    let (topic, export) = (write_topic(&scratch), scratch.path().join("export"));
+    let topic = write_topic(&scratch);
+    let export = scratch.path().join("export");
     dump(with_path(&["extract", "-o", export.to_str().unwrap()], &topic)).expect_exit(0);
     assert_eq!(export.metadata().unwrap().mode() & 0o007, 0);
 }

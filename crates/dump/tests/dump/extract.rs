@@ -66,7 +66,8 @@ fn gaps_between_extracted_batches_are_reported() {
     ];
     let output = dump_command().args(args).output().expect("it runs");
     assert_eq!(output.status.code(), Some(0));
-    let (first, last) = (segment.batch_ranges[0].clone(), segment.batch_ranges[3].clone());
+    let first = segment.batch_ranges[0].clone();
+    let last = segment.batch_ranges[3].clone();
     assert!(output.stdout == [&bytes[first], &bytes[last]].concat());
     assert!(String::from_utf8_lossy(&output.stderr).contains("do not follow"));
 }
@@ -81,7 +82,8 @@ fn extracted_messages(flags: &[&str], path: &Path, code: i32) -> Vec<serde_json:
 
 #[test]
 fn a_raw_export_holds_exactly_the_selected_messages() {
-    let (real, scratch) = (iggy_fixture_partition(), ScratchDir::new());
+    let real = iggy_fixture_partition();
+    let scratch = ScratchDir::new();
     for flags in [["--offset", "30..1100"], ["--grep", "a"], ["--not-grep", "a"], ["--tail", "3"]] {
         let selected = extracted_messages(&flags, &real, 0);
         let export = scratch.write_file("export", &extract_raw(&flags, &real));
@@ -107,7 +109,8 @@ fn the_intact_messages_of_damaged_batches_are_exported() {
     }
     expected.retain(|row| row["offset"] != 4 && row["offset"] != 6);
     let log = segment.write(&scratch, "p");
-    let (dir, export) = (log.parent().expect("a directory"), scratch.path().join("export"));
+    let dir = log.parent().expect("a directory");
+    let export = scratch.path().join("export");
     let output = extract(&["-o", export.to_str().expect("UTF-8")], dir).expect_exit(1);
     assert!(output.err.contains("4 to 4 are") && output.err.contains("6 to 6 are"), "{output:?}");
     assert_eq!(extracted_messages(&[], &export, 0), expected);
@@ -183,7 +186,8 @@ fn failure_to_create_the_output_ends_the_command() {
         Segment::new(0, first, &batches).write(&scratch, "p");
     }
     let output = scratch.path().join("missing/out");
-    let (dir, output) = (dir.to_str().expect("UTF-8"), output.to_str().expect("UTF-8"));
+    let dir = dir.to_str().expect("UTF-8");
+    let output = output.to_str().expect("UTF-8");
     let run_output = dump(["extract", dir, "--output", output]).expect_exit(2);
     assert_eq!(run_output.err.lines().count(), 1, "{run_output:?}");
     assert!(

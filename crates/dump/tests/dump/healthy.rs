@@ -219,7 +219,8 @@ fn segments_that_retention_is_deleting_are_not_a_loss() {
 
 #[test]
 fn a_consumer_offset_beyond_the_log_is_reported_unless_the_log_is_locked() {
-    let (scratch, copy) = (ScratchDir::new(), ScratchDir::new());
+    let scratch = ScratchDir::new();
+    let copy = ScratchDir::new();
     let engine = open_engine(&scratch, false);
     create_topic(&engine);
     append(&engine, 1, 5, Ack::Durable);

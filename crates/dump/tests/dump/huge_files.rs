@@ -44,7 +44,8 @@ fn run_and_assert_holes_not_read(setup: &str, args: &[&str], path: &Path) -> Run
     };
     let mut counts =
         run_output.err.lines().rev().map(|line| line.parse::<u64>().expect(&run_output.err));
-    let (faults, bytes) = (counts.next().expect("faults"), counts.next().expect("bytes"));
+    let faults = counts.next().expect("faults");
+    let bytes = counts.next().expect("bytes");
     assert!(faults < 100_000 && bytes < 1 << 30, "{args:?}: {faults} faults, {bytes} bytes read");
     run_output
 }

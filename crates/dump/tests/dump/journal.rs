@@ -28,7 +28,9 @@ struct JournalBuilder {
 
 impl JournalBuilder {
     fn new() -> JournalBuilder {
-        let (sequence, salt, is_closed) = (1, 0x5a17, false);
+        let sequence = 1;
+        let salt = 0x5a17;
+        let is_closed = false;
         let head = JournalHead {
             sequence,
             salt,
@@ -91,7 +93,8 @@ struct JournaledPartitionFixture {
 impl JournaledPartitionFixture {
     /// Creates the fixture with the first `synced` of the journal's five groups marked as synced.
     fn new(synced: u64) -> JournaledPartitionFixture {
-        let (scratch, log) = (ScratchDir::new(), Segment::new(0, 0, &[2; 5]));
+        let scratch = ScratchDir::new();
+        let log = Segment::new(0, 0, &[2; 5]);
         Segment::new(0, 0, &[2; 2]).write(&scratch, PARTITION_DIR);
         let marked = Segment::new(0, 0, &[2]);
         scratch.write_file(
@@ -180,7 +183,8 @@ fn journal_records_are_classified_by_comparison_with_the_segments() {
 
 #[test]
 fn stale_journal_records_whose_offsets_were_reused_are_not_part_of_the_log() {
-    let (data, mut old) = (JournaledPartitionFixture::new(5), JournalBuilder::new());
+    let data = JournaledPartitionFixture::new(5);
+    let mut old = JournalBuilder::new();
     for offset in 2..6 {
         old.push_record_group(1, &batch(0, offset, offset, &[b"old".to_vec()]));
     }
@@ -406,8 +410,8 @@ fn commands_that_read_only_segments_report_the_omitted_backlog() {
 
 #[test]
 fn the_journal_is_ignored_when_the_argument_is_a_single_segment_file() {
-    let (data, log) =
-        (JournaledPartitionFixture::new(5), format!("{PARTITION_DIR}/00000000000000000000.log"));
+    let data = JournaledPartitionFixture::new(5);
+    let log = format!("{PARTITION_DIR}/00000000000000000000.log");
     let outputs = || {
         [
             &["ls"][..],
@@ -494,7 +498,8 @@ fn quarantined_journals_and_batches_are_skipped_unless_given_as_arguments() {
 
 #[test]
 fn a_journal_header_that_declares_an_oversized_ring_is_reported_as_damage() {
-    let (scratch, mut journal) = (ScratchDir::new(), JournalBuilder::new());
+    let scratch = ScratchDir::new();
+    let mut journal = JournalBuilder::new();
     (journal.file_header.size, journal.file_header.synced) = (JOURNAL_BYTES_MAX, JOURNAL_BYTES_MAX);
     let report_of_short = journal_report(&scratch.write_file("short", &journal.file_bytes()), 1);
     assert_eq!(field_of_each(&report_of_short["faults"], "what"), json!(["unidentified"]));
@@ -508,7 +513,8 @@ fn a_journal_header_that_declares_an_oversized_ring_is_reported_as_damage() {
 
 #[test]
 fn only_the_first_thousand_journal_faults_are_listed() {
-    let (scratch, mut journal) = (ScratchDir::new(), JournalBuilder::new());
+    let scratch = ScratchDir::new();
+    let mut journal = JournalBuilder::new();
     journal.file_header.synced = RING_BYTES;
     let path = scratch.write_file("many", &journal.file_bytes());
     let mut empty = BatchHeader::parse(&batch(0, 0, 1, &[vec![1]])).unwrap();

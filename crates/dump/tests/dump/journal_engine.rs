@@ -58,7 +58,8 @@ fn shown_offsets(scratch: &ScratchDir) -> Vec<u64> {
 
 #[test]
 fn a_backlog_left_by_a_crash_is_reported_until_the_engine_is_reopened_and_closed() {
-    let (scratch, crashed) = (ScratchDir::new(), ScratchDir::new());
+    let scratch = ScratchDir::new();
+    let crashed = ScratchDir::new();
     let engine = open_with_topic(&scratch);
     let client = engine.client();
     (0..5).for_each(|_| append(&client, Ack::Durable));
@@ -89,7 +90,8 @@ fn a_backlog_left_by_a_crash_is_reported_until_the_engine_is_reopened_and_closed
 
 #[test]
 fn a_catalog_that_is_older_than_the_journal_is_a_fault() {
-    let (scratch, crashed) = (ScratchDir::new(), ScratchDir::new());
+    let scratch = ScratchDir::new();
+    let crashed = ScratchDir::new();
     open_journaled_engine(&scratch).close_blocking().unwrap();
     let older = fs::read(scratch.path().join("catalog.redb")).unwrap();
     let engine = open_with_topic(&scratch);
@@ -130,7 +132,8 @@ fn journal_wraparound_during_a_read_is_not_reported_as_damage() {
     }
     let scratch = ScratchDir::new();
     let engine = open_with_topic(&scratch);
-    let (client, is_stopped) = (engine.client(), &AtomicBool::new(false));
+    let client = engine.client();
+    let is_stopped = &AtomicBool::new(false);
     append(&client, Ack::Durable);
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(is_stopped);

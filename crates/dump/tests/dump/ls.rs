@@ -37,7 +37,8 @@ fn message_bytes_are_listed_apart_from_preallocated_bytes() {
         let row = words(out.lines().last());
         assert_eq!([row[4], row[8]], [&used.to_string(), shown], "{out}");
         let document = run_dump_on(&scratch, "ls --json --summary").expect_exit(0).json();
-        let (row, total) = (&document["segments"][0], &document["summary"]["total"]);
+        let row = &document["segments"][0];
+        let total = &document["summary"]["total"];
         assert_eq!([&row["bytes"], &row["message_bytes"]], [used + zeros, used]);
         assert_eq!([&total["message_bytes"], &total["preallocated_bytes"]], [used, zeros]);
     }

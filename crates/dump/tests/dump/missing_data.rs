@@ -29,10 +29,8 @@ fn partition_without_segment(base: u64) -> ScratchDir {
 #[test]
 fn every_read_command_reports_a_missing_segment() {
     for base in [0, 4, 8] {
-        let (scratch, text) = (
-            partition_without_segment(base),
-            format!("offsets {base} to {} are missing", base + 3),
-        );
+        let scratch = partition_without_segment(base);
+        let text = format!("offsets {base} to {} are missing", base + 3);
         for command in ["ls", "show", "show --reverse", "stats", "extract", "extract --pipe cat"] {
             let err = run_dump_on(&scratch, command).expect_exit(1).err;
             assert_eq!(err.matches(&text).count(), 1, "{command}: {err}");
@@ -162,7 +160,8 @@ fn follow_reports_the_loss_of_all_segments() {
 
 #[test]
 fn diff_accepts_a_gap_only_if_both_sides_have_it() {
-    let (a, b) = (ScratchDir::new(), ScratchDir::new());
+    let a = ScratchDir::new();
+    let b = ScratchDir::new();
     let segments = [0, 4].map(|base| Segment::new(0, base, &[2]));
     for scratch in [&a, &b] {
         for segment in &segments {
@@ -225,7 +224,8 @@ fn offsets_that_are_deleted_under_a_slow_reader_are_reported() {
     ] {
         let scratch = ScratchDir::new();
         let engine = Engine::builder(scratch.path()).shards(1).open().unwrap();
-        let (client, ids) = (engine.client(), [0, 1].map(|id| PartitionId::new(0, 0, id)));
+        let client = engine.client();
+        let ids = [0, 1].map(|id| PartitionId::new(0, 0, id));
         client.catalog().create_stream("s").wait().unwrap();
         let config = TopicConfig { partitions: 2, segment_bytes: 1 << 20, ..Default::default() };
         client.catalog().create_topic("s", "t", config).wait().unwrap();

@@ -20,7 +20,8 @@ pub(crate) fn populated_engine(has_journal: bool) -> (ScratchDir, Engine) {
             let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
             let (s, t) = client.catalog().create_topic(stream, topic, config).wait().unwrap();
             for p in 0..2 {
-                let (mut batch, id) = (BatchBuilder::new(), PartitionId::new(s, t, p));
+                let mut batch = BatchBuilder::new();
+                let id = PartitionId::new(s, t, p);
                 batch.push(Message::new(format!("{s}{t}{p}").as_bytes())).unwrap();
                 client.append(id, batch.finish().unwrap(), Ack::Durable).wait().unwrap();
             }
@@ -156,7 +157,8 @@ fn a_name_that_cannot_be_resolved_is_an_error() {
 fn a_deleted_topics_name_in_a_stale_catalog_does_not_select_a_new_topic_with_its_id() {
     let (scratch, engine) = populated_engine(false);
     let outdated = fs::read(scratch.path().join("catalog.redb")).unwrap();
-    let (client, mut batch) = (engine.client(), BatchBuilder::new());
+    let client = engine.client();
+    let mut batch = BatchBuilder::new();
     client.catalog().delete_topic("lab", "runs").wait().unwrap();
     client.catalog().create_topic("lab", "new", TopicConfig::default()).wait().unwrap();
     batch.push(Message::new(b"new")).unwrap();

@@ -55,7 +55,8 @@ fn repair_leaves_a_newer_format_segment_unchanged_even_if_damaged() {
         [|_| {}, |batch| batch[310] ^= 1, |batch| batch[52] ^= 1, |batch| batch.fill(0)];
     for (kind, damage) in damages.into_iter().enumerate() {
         for (damaged, has_manifest) in [(0, false), (1, false), (0, true), (1, true)] {
-            let (scratch, mut segment) = (ScratchDir::new(), segment_with_newer_format_batch());
+            let scratch = ScratchDir::new();
+            let mut segment = segment_with_newer_format_batch();
             damage(&mut segment.bytes[segment.batch_ranges[damaged].clone()]);
             segment.write(&scratch, "p");
             if has_manifest {
@@ -69,7 +70,8 @@ fn repair_leaves_a_newer_format_segment_unchanged_even_if_damaged() {
                 files.sort();
                 files
             };
-            let (before, output) = (files(), dump(with_path(&["repair", "--apply"], &dir)));
+            let before = files();
+            let output = dump(with_path(&["repair", "--apply"], &dir));
             assert!(files() == before, "damage {kind} in batch {damaged}: {output:?}");
             assert!(output.expect_exit(2).err.contains("newer format"));
         }
@@ -78,7 +80,8 @@ fn repair_leaves_a_newer_format_segment_unchanged_even_if_damaged() {
 
 #[test]
 fn a_newer_format_batch_with_a_bad_checksum_is_reported_as_damage() {
-    let (scratch, mut segment) = (ScratchDir::new(), segment_with_newer_format_batch());
+    let scratch = ScratchDir::new();
+    let mut segment = segment_with_newer_format_batch();
     segment.bytes[segment.batch_ranges[2].start + 56] ^= 1;
     let log = segment.write(&scratch, "p");
     for command in ["verify", "show", "ls"] {

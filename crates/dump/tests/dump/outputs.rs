@@ -35,7 +35,8 @@ fn assert_refused(output: &Output) {
 fn outputs_with_reserved_names_are_refused_in_input_and_data_directories() {
     let (data, engine) = populated_engine(false);
     engine.close_blocking().unwrap();
-    let (other, partition) = (ScratchDir::new(), data.path().join(PARTITION_DIR));
+    let other = ScratchDir::new();
+    let partition = data.path().join(PARTITION_DIR);
     let segment = Segment::new(0, 0, &[2, 2]);
     for dir in ["copy", "moved", "iggy/streams/0/topics/0/partitions/0"] {
         segment.write(&other, dir);
@@ -82,8 +83,10 @@ fn outputs_with_reserved_names_are_refused_in_input_and_data_directories() {
 fn standard_output_may_not_be_an_input_or_a_file_of_a_partition() {
     let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2, 2]);
-    let (log, other) = (segment.write(&scratch, "copy"), segment.write(&scratch, PARTITION_DIR));
-    let (link, copy) = (scratch.path().join("copy.link"), scratch.path().join("copy"));
+    let log = segment.write(&scratch, "copy");
+    let other = segment.write(&scratch, PARTITION_DIR);
+    let link = scratch.path().join("copy.link");
+    let copy = scratch.path().join("copy");
     fs::hard_link(&log, &link).unwrap();
     let appending = |command: &str, input: &Path, to: &Path| {
         let to = File::options().create(true).append(true).open(to).unwrap();

@@ -6,7 +6,8 @@ use crate::support::{ScratchDir, Segment, dump, verify, with_path};
 
 #[test]
 fn commands_read_every_fully_written_file_in_a_quarantine_and_modify_none() {
-    let (scratch, segment) = (ScratchDir::new(), Segment::new(0, 5, &[2]));
+    let scratch = ScratchDir::new();
+    let segment = Segment::new(0, 5, &[2]);
     segment.write(&scratch, "p");
     let dir = scratch.path().join("p/quarantine");
     let name = |ending: &str| format!("p/quarantine/{:020}.{ending}", 5);
@@ -32,7 +33,8 @@ fn commands_read_every_fully_written_file_in_a_quarantine_and_modify_none() {
 
 #[test]
 fn the_quarantined_original_of_a_repaired_segment_shows_its_damage() {
-    let (scratch, mut segment) = (ScratchDir::new(), Segment::new(0, 0, &[1, 1, 1]));
+    let scratch = ScratchDir::new();
+    let mut segment = Segment::new(0, 0, &[1, 1, 1]);
     segment.bytes[segment.batch_ranges[1].end - 1] ^= 1;
     let log = segment.write(&scratch, "p");
     dump(with_path(&["repair", "--apply"], log.parent().unwrap())).expect_exit(0);

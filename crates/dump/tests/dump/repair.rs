@@ -176,7 +176,8 @@ fn a_repair_does_not_salvage_batches_embedded_in_a_message_payload() {
 #[test]
 fn swapped_segments_at_the_end_of_the_log_are_left_to_the_operator() {
     let scratch = ScratchDir::new();
-    let (first, second) = (Segment::new(7, 0, &[2, 2]), Segment::new(7, 4, &[2]));
+    let first = Segment::new(7, 0, &[2, 2]);
+    let second = Segment::new(7, 4, &[2]);
     let logs = [&first, &second].map(|segment| segment.write(&scratch, PARTITION_DIR));
     let manifest = second.manifest_with_mark_at(second.bytes.len());
     let manifest_path = scratch.write_file(&format!("{PARTITION_DIR}/manifest"), &manifest);

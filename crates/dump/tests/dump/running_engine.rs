@@ -69,7 +69,8 @@ fn no_command_fails_while_an_engine_rolls_segments() {
         &["--no-mmap", "ls", dir],
     ];
     let stop = AtomicBool::new(false);
-    let (mut runs, mut failed) = (0, BTreeMap::new());
+    let mut runs = 0;
+    let mut failed = BTreeMap::new();
     let messages = std::thread::scope(|scope| {
         let appender = scope.spawn(|| append_until_stopped(&client, &stop));
         let rolls = || dump(["ls", "--wide", dir]).out.matches(".log").count() as u64;

@@ -13,7 +13,8 @@ struct Schema(boon::Schemas, boon::SchemaIndex);
 impl Schema {
     fn compile_for_output(output: &str) -> Schema {
         const SCHEMA_URI: &str = "urn:corelog-dump:schema";
-        let (mut compiler, mut schemas) = (boon::Compiler::new(), boon::Schemas::new());
+        let mut compiler = boon::Compiler::new();
+        let mut schemas = boon::Schemas::new();
         compiler
             .add_resource(SCHEMA_URI, dump(["schema", output]).expect_exit(0).json())
             .expect("a schema");
@@ -94,7 +95,8 @@ fn verify_output_matches_its_schema() {
         let output = dump(["verify", "--json", "--level", level, &path]);
         let document = output.json();
         assert_matches_schema(&document, "verify");
-        let (files, partition) = (&document["files"], &document["partitions"][0]);
+        let files = &document["files"];
+        let partition = &document["partitions"][0];
         assert_eq!(files[0]["level"], level);
         // A damaged payload byte is detected only at the level that checks frame checksums.
         let verdict = if level == "full" { "corrupt" } else { "clean" };
@@ -187,7 +189,8 @@ fn decoded_values_match_their_schema() {
     let mut by_type = std::collections::BTreeMap::<String, String>::new();
     for row in rows.lines() {
         let row: Value = serde_json::from_str(row).expect("JSON");
-        let (name, hex) = (row["type"].as_str().expect("a type"), row["hex"].as_str());
+        let name = row["type"].as_str().expect("a type");
+        let hex = row["hex"].as_str();
         let lines = by_type.entry(name.to_string()).or_default();
         lines.push_str(hex.expect("hex"));
         lines.push('\n');

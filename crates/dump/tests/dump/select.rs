@@ -54,7 +54,8 @@ fn the_time_filter_uses_the_server_timestamp() {
     let real = iggy_fixture_partition();
     let all = shown_messages(&real, &[]);
     let times: Vec<u64> = all.iter().map(|line| u64_field(line, "base_timestamp")).collect();
-    let (from, to) = (times[300], times[900]);
+    let from = times[300];
+    let to = times[900];
     let expected: Vec<&Value> =
         all.iter().filter(|line| (from..to).contains(&u64_field(line, "base_timestamp"))).collect();
     let some = shown_messages(&real, &["--time", &format!("{from}..{to}")]);

@@ -157,7 +157,9 @@ fn grep_shows_the_matching_messages_with_an_excerpt_around_the_match() {
     let line_ends = |output: RunOutput| -> Vec<String> {
         output.out.lines().map(|it| it.split_once(" payload ").expect(it).1.to_owned()).collect()
     };
-    let (x, y, wide) = ("x".repeat(17), "y".repeat(22), "語".repeat(7));
+    let x = "x".repeat(17);
+    let y = "y".repeat(22);
+    let wide = "語".repeat(7);
     let expected = [
         r#"8 match at 2 "a needle""#.to_owned(),
         format!(r#"200015 match at 100007 ..."{x}\u{{1b}}[2J\xff\n\"needle\\\0{y}"..."#),

@@ -21,8 +21,8 @@ fn terminal_rows_are_shortened_and_piped_rows_keep_every_field() {
         terminal.finish().replace('\r', "")
     };
     for command in ["show", "show --payload text", "follow --tail 8 --limit 8"] {
-        let (brief, piped) =
-            (on_terminal(command), crate::names::run_dump_on(&scratch, command).out);
+        let brief = on_terminal(command);
+        let piped = crate::names::run_dump_on(&scratch, command).out;
         assert_eq!(brief.lines().filter(|line| line.len() <= 120).count(), 8, "{brief}");
         assert_eq!(piped.matches(" origin ").count(), 8);
         assert_eq!(on_terminal(&format!("{command} --wide")), piped);
@@ -48,7 +48,8 @@ fn spawn(words: &str, path: &Path, out: impl Into<Stdio>, err: impl Into<Stdio>)
 
 #[test]
 fn progress_covers_all_files_of_a_command_and_is_cleared() {
-    let (scratch, terminal) = (partition_of_two_segments(), Terminal::open());
+    let scratch = partition_of_two_segments();
+    let terminal = Terminal::open();
     let fifo = scratch.path().join("fifo");
     assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
     let words = format!("extract --output {}", fifo.display());
@@ -66,8 +67,10 @@ fn progress_covers_all_files_of_a_command_and_is_cleared() {
 #[test]
 fn progress_gives_way_to_results_and_stays_out_of_pipes() {
     let scratch = partition_of_two_segments();
-    let (stdin, partition) = (Path::new("-"), scratch.path().join("0"));
-    let (terminal, beside_pipe) = (Terminal::open(), Terminal::open());
+    let stdin = Path::new("-");
+    let partition = scratch.path().join("0");
+    let terminal = Terminal::open();
+    let beside_pipe = Terminal::open();
     // The reader of this one's output may be a pager, which then owns the terminal.
     let mut writing = spawn("extract", &partition, Stdio::piped(), beside_pipe.device());
     writing.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();

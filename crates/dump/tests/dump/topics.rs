@@ -12,7 +12,8 @@ use crate::schema::assert_matches_schema;
 use crate::support::{ScratchDir, Segment, dump};
 
 fn append(engine: &Engine, partition: u32, payload: &str) {
-    let (mut batch, id) = (BatchBuilder::new(), PartitionId::new(0, 0, partition));
+    let mut batch = BatchBuilder::new();
+    let id = PartitionId::new(0, 0, partition);
     batch.push(Message::new(payload.as_bytes())).unwrap();
     engine.client().append(id, batch.finish().unwrap(), Ack::Durable).wait().unwrap();
 }
@@ -57,7 +58,8 @@ fn filters_accept_ids_and_ignore_case_and_rows_show_their_partition() {
 fn stored_consumer_offsets_are_printed_with_their_lag() {
     for has_journal in [false, true] {
         let (scratch, engine) = populated_engine(has_journal);
-        let (client, id) = (engine.client(), PartitionId::new(0, 0, 1));
+        let client = engine.client();
+        let id = PartitionId::new(0, 0, 1);
         (0..4).for_each(|_| append(&engine, 1, "x"));
         let (.., group) = client.catalog().create_group(0, 0, "a\nb").wait().unwrap();
         let consumer = ConsumerKey::numbered(xxh32(b"app"));
@@ -83,7 +85,8 @@ fn stored_consumer_offsets_are_printed_with_their_lag() {
 fn a_consumer_groups_lag_includes_every_partition_of_its_topic() {
     for has_journal in [false, true] {
         let (scratch, engine) = populated_engine(has_journal);
-        let (client, catalog) = (engine.client(), engine.client().catalog());
+        let client = engine.client();
+        let catalog = engine.client().catalog();
         (0..4).for_each(|_| append(&engine, 1, "x"));
         // With a journal, a partition has no directory until it is used, so the partition and the
         // topic that are added here have none.
@@ -131,7 +134,8 @@ fn symlinked_partitions_of_different_topics_get_separate_consumer_lag_totals() {
     let links = ScratchDir::new();
     let data_dirs = ["a", "b"].map(|name| {
         let (scratch, engine) = populated_engine(false);
-        let (first, group) = (PartitionId::new(0, 0, 0), ConsumerKey::group(0));
+        let first = PartitionId::new(0, 0, 0);
+        let group = ConsumerKey::group(0);
         engine.client().store_offset(first, group, 0, Ack::Durable).wait().unwrap();
         engine.close_blocking().unwrap();
         let link = links.path().join(name);
@@ -147,7 +151,8 @@ fn symlinked_partitions_of_different_topics_get_separate_consumer_lag_totals() {
 #[test]
 fn a_data_directory_equals_its_backup_until_more_messages_are_appended() {
     for has_journal in [false, true] {
-        let ((scratch, engine), backup) = (populated_engine(has_journal), ScratchDir::new());
+        let (scratch, engine) = populated_engine(has_journal);
+        let backup = ScratchDir::new();
         engine.client().backup(backup.path()).wait().unwrap();
         let diff = || dump([Path::new("diff"), scratch.path(), backup.path()]);
         assert_eq!(diff().expect_exit(0).out, "identical logs in 8 partitions; 8 messages match\n");
@@ -159,7 +164,8 @@ fn a_data_directory_equals_its_backup_until_more_messages_are_appended() {
 
 #[test]
 fn diff_lists_the_differing_offset_ranges_of_each_partition() {
-    let (a, b) = (ScratchDir::new(), ScratchDir::new());
+    let a = ScratchDir::new();
+    let b = ScratchDir::new();
     Segment::new(0, 0, &[2]).write(&a, "partitions/0");
     Segment::new(0, 2, &[2, 1, 2]).write(&a, "partitions/0");
     Segment::new(0, 2, &[2, 5]).write(&b, "partitions/0");

@@ -139,7 +139,8 @@ fn a_start_in_journaled_batches_applies_to_readers_and_lag() {
     let scratch = ScratchDir::new();
     let builder = Engine::builder(scratch.path()).shards(1);
     let engine = builder.journal(true).journal_bytes(256 << 10).journal_above(0).open().unwrap();
-    let (client, id) = (engine.client(), PartitionId::new(0, 0, 0));
+    let client = engine.client();
+    let id = PartitionId::new(0, 0, 0);
     client.catalog().create_stream("s").wait().unwrap();
     let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
     client.catalog().create_topic("s", "t", config).wait().unwrap();

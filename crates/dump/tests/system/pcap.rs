@@ -55,10 +55,8 @@ impl Capture {
         };
         for part in bytes.chunks(TCP_SEGMENT_BYTES) {
             let ports = [connection.client_port, SERVER_PORT];
-            let (sequence, ack) = (
-                connection.next_sequence_by_direction[from],
-                connection.next_sequence_by_direction[to],
-            );
+            let sequence = connection.next_sequence_by_direction[from];
+            let ack = connection.next_sequence_by_direction[to];
             let packet = tcp_packet(ports[from], ports[to], sequence, ack, part);
             self.push_packet(&packet);
             connection.next_sequence_by_direction[from] += part.len() as u32;

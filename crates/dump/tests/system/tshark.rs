@@ -84,8 +84,8 @@ fn run_tshark(
     let output = command.arg("-r").arg(&path).output();
     let output = output.expect("tshark runs; install the package tshark");
     let _ = std::fs::remove_file(&path);
-    let (out, err) =
-        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && !err.contains("Lua"), "{err}");
     assert!(!out.contains("Lua Error"), "{out}");
     let row = |line: &str| {

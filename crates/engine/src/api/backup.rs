@@ -53,14 +53,17 @@ impl Client {
         expected: Expected,
     ) -> Backup {
         let settings = BackupSettings { options, tier: tier.map(Tier::with_retries), expected };
-        let (control, path) = (Arc::clone(&self.control), path.to_owned());
+        let control = Arc::clone(&self.control);
+        let path = path.to_owned();
         let Some(running) = control.backup_lock.try_acquire() else {
             return Backup { result_receiver: Err(BackupError::Running) };
         };
-        let ((done, outcome), destination) = (oneshot::channel(), path.clone());
+        let (done, outcome) = oneshot::channel();
+        let destination = path.clone();
         let spawned = thread::Builder::new().name("corelog-backup".to_owned()).spawn(move || {
             let client = control.shards.client(&ClientLimits::default());
-            let (reconciler, jobs) = (&control.reconciler, control.catalog.jobs());
+            let reconciler = &control.reconciler;
+            let jobs = control.catalog.jobs();
             let mut damage = FoundDamage::default();
             let result =
                 back_up(reconciler, &destination, &client, &jobs, &settings, &running, &mut damage);

@@ -106,7 +106,8 @@ pub struct OpenSummary {
 
 impl OpenSummary {
     fn log_engine_opened(&self, events: &EventLogger, shards: usize, took: Duration) {
-        let (not_clean, direct_io) = (self.not_clean.len(), !self.without_direct_io);
+        let not_clean = self.not_clean.len();
+        let direct_io = !self.without_direct_io;
         events.log_engine_opened(shards, self.partitions, not_clean, self.runtime, direct_io, took);
         if let Some(notice) = self.runtime.fallback_notice() {
             events.log_fallback_from_io_uring(notice);
@@ -395,8 +396,8 @@ impl EngineBuilder {
         let job_queues: Arc<[JobQueue<ShardContext>]> =
             (0..count).map(|_| JobQueue::default()).collect();
         let panics = Arc::new(PanicStats::default());
-        let (coordinator, ownership) =
-            (settings.retention_coordinator.clone(), Arc::clone(&settings.bucket_ownership));
+        let coordinator = settings.retention_coordinator.clone();
+        let ownership = Arc::clone(&settings.bucket_ownership);
         let faults = Arc::clone(&settings.faults);
         let main =
             shard_main::main(endpoints, Arc::clone(&job_queues), &self.limits, settings, &panics);
@@ -442,7 +443,8 @@ impl EngineBuilder {
         let runtime = guard.disarm();
 
         let progress_tracker = Arc::new(StartupProgressTracker::default());
-        let (jobs, journal_dir) = (catalog.jobs(), dir.journal_dir());
+        let jobs = catalog.jobs();
+        let journal_dir = dir.journal_dir();
         let reconciler = PartitionReconciler::new(
             dir,
             shards.clone(),
@@ -458,8 +460,8 @@ impl EngineBuilder {
             deferred_partition_count: deferred,
             dirs_missing_from_catalog: unlisted,
         } = progress_tracker.run_with_reports(self.progress_listener.as_ref(), || {
-            let (reconciler, progress_tracker) =
-                (Arc::clone(&reconciler), Arc::clone(&progress_tracker));
+            let reconciler = Arc::clone(&reconciler);
+            let progress_tracker = Arc::clone(&progress_tracker);
             catalog.run_startup_job_and_wait(move |writer| {
                 reconciler.open_at_startup(writer, &progress_tracker)
             })
@@ -472,7 +474,8 @@ impl EngineBuilder {
             shards: facts.shards.iter().map(|shard| (shard.placement.cpu(), shard.pages)).collect(),
             ..summarize_partition_opens(opened, deferred)
         };
-        let (tier, dir) = (self.tier.take(), reconciler.dir().clone());
+        let tier = self.tier.take();
+        let dir = reconciler.dir().clone();
         let (tiering, tiering_error) = match TierWorker::start(
             tier.clone(),
             self.is_tier_paused,
@@ -577,10 +580,12 @@ impl EngineBuilder {
         panics: &Arc<PanicStats>,
         events: &EventLogger,
     ) -> RuntimeOptions {
-        let (monitored_shards, panics, panic_events) =
-            (shards.clone(), Arc::clone(panics), events.clone());
-        let (job_queues, io_events, clock_events) =
-            (Arc::clone(job_queues), events.clone(), events.clone());
+        let monitored_shards = shards.clone();
+        let panics = Arc::clone(panics);
+        let panic_events = events.clone();
+        let job_queues = Arc::clone(job_queues);
+        let io_events = events.clone();
+        let clock_events = events.clone();
         RuntimeOptions {
             runtime: self.runtime.unwrap_or_else(Runtime::best_available),
             data_dir: dir.root().to_owned(),
@@ -655,7 +660,8 @@ fn scaled_defaults_for_logging(
     limits: &Limits,
 ) -> ScaledDefaultLimits {
     let Limits { active_files, open_files, write_bytes, cache_bytes, .. } = *limits;
-    let (memory_bytes, descriptors) = (resources.memory_bytes, resources.open_files);
+    let memory_bytes = resources.memory_bytes;
+    let descriptors = resources.open_files;
     ScaledDefaultLimits {
         machine_memory_bytes: memory_bytes,
         descriptor_limit: descriptors,

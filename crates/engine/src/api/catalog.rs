@@ -88,7 +88,8 @@ impl Catalog {
     /// # Errors
     /// `NameTaken`, or `Full` at 1,048,576 streams.
     pub fn create_stream(&self, name: &str) -> Change<StreamInfo> {
-        let (name, now_us) = (name.to_owned(), crate::catalog::now_us());
+        let name = name.to_owned();
+        let now_us = crate::catalog::now_us();
         self.submit_change(move |model| {
             let (id, plan) = model.plan_create_stream(&name, now_us)?;
             let info = StreamInfo { id, name: name.into(), created_us: now_us, topics: 0 };
@@ -101,7 +102,8 @@ impl Catalog {
     /// # Errors
     /// `NameTaken` if another stream has the name.
     pub fn rename_stream(&self, stream: impl Into<Ident>, name: &str) -> Change<()> {
-        let (stream, name) = (stream.into(), name.to_owned());
+        let stream = stream.into();
+        let name = name.to_owned();
         let target = ChangeTarget::Stream(stream.clone());
         self.submit_change_of(target, move |model| {
             model.plan_rename_stream(stream.to_wire_identifier()?, &name)
@@ -143,7 +145,9 @@ impl Catalog {
         name: &str,
         options: impl Into<TopicOptions>,
     ) -> Change<(u32, u32)> {
-        let (stream, name, options) = (stream.into(), name.to_owned(), options.into());
+        let stream = stream.into();
+        let name = name.to_owned();
+        let options = options.into();
         let now_us = crate::catalog::now_us();
         self.submit_creation(move |model| {
             model.plan_create_topic(stream.to_wire_identifier()?, &name, &options, now_us)
@@ -167,9 +171,11 @@ impl Catalog {
         topic: &str,
         options: impl Into<TopicOptions>,
     ) -> Change<Vec<PartitionId>> {
-        let (options, now_us) = (options.into(), crate::catalog::now_us());
+        let options = options.into();
+        let now_us = crate::catalog::now_us();
         let is_plain = self.precondition.is_none() && self.proposal_handler.is_none();
-        let (names, faults) = ([stream, topic].map(String::from), Arc::clone(&self.control.faults));
+        let names = [stream, topic].map(String::from);
+        let faults = Arc::clone(&self.control.faults);
         let plan = move |model: &CatalogModel| {
             let (ids, mut plan) =
                 model.plan_ensure_topic(&names[0], &names[1], &options, now_us)?;
@@ -235,7 +241,8 @@ impl Catalog {
         topic: impl Into<Ident>,
         update: TopicUpdate,
     ) -> Change<(u32, u32)> {
-        let (stream, topic) = (stream.into(), topic.into());
+        let stream = stream.into();
+        let topic = topic.into();
         let target = ChangeTarget::Topic(stream.clone(), topic.clone());
         self.submit_change_of(target, move |model| {
             model.plan_alter_topic(
@@ -258,7 +265,9 @@ impl Catalog {
         name: &str,
         patch: &OptionsBlock<'_>,
     ) -> Change<(u32, u32)> {
-        let (stream, topic, name) = (stream.into(), topic.into(), name.to_owned());
+        let stream = stream.into();
+        let topic = topic.into();
+        let name = name.to_owned();
         let patch = patch.bytes().to_vec();
         let target = ChangeTarget::Topic(stream.clone(), topic.clone());
         self.submit_change_of(target, move |model| {
@@ -277,7 +286,8 @@ impl Catalog {
     /// # Errors
     /// `BackupRunning` during a backup.
     pub fn delete_topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Change<()> {
-        let (stream, topic) = (stream.into(), topic.into());
+        let stream = stream.into();
+        let topic = topic.into();
         let target = ChangeTarget::Topic(stream.clone(), topic.clone());
         self.submit_change_of(target, move |model| {
             model.plan_delete_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?)
@@ -289,7 +299,8 @@ impl Catalog {
     /// # Errors
     /// `BackupRunning` during a backup.
     pub fn purge_topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Change<()> {
-        let (stream, topic) = (stream.into(), topic.into());
+        let stream = stream.into();
+        let topic = topic.into();
         let target = ChangeTarget::Topic(stream.clone(), topic.clone());
         self.submit_change_of(target, move |model| {
             model.plan_purge_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?)
@@ -309,7 +320,8 @@ impl Catalog {
         topic: impl Into<Ident>,
         count: u32,
     ) -> Change<(u32, u32)> {
-        let (stream, topic) = (stream.into(), topic.into());
+        let stream = stream.into();
+        let topic = topic.into();
         let now_us = crate::catalog::now_us();
         let target = ChangeTarget::Topic(stream.clone(), topic.clone());
         self.submit_change_of(target, move |model| {
@@ -334,7 +346,8 @@ impl Catalog {
         topic: impl Into<Ident>,
         count: u32,
     ) -> Change<(u32, u32)> {
-        let (stream, topic) = (stream.into(), topic.into());
+        let stream = stream.into();
+        let topic = topic.into();
         let target = ChangeTarget::Topic(stream.clone(), topic.clone());
         self.submit_change_of(target, move |model| {
             model.plan_remove_partitions(
@@ -368,7 +381,9 @@ impl Catalog {
         name: &str,
         hold: InitialHold,
     ) -> Change<(u32, u32, u32)> {
-        let (stream, topic, name) = (stream.into(), topic.into(), name.to_owned());
+        let stream = stream.into();
+        let topic = topic.into();
+        let name = name.to_owned();
         let now_us = crate::catalog::now_us();
         self.submit_change(move |model| {
             model.plan_create_group(
@@ -403,7 +418,9 @@ impl Catalog {
         topic: impl Into<Ident>,
         group: impl Into<Ident>,
     ) -> Change<()> {
-        let (stream, topic, group) = (stream.into(), topic.into(), group.into());
+        let stream = stream.into();
+        let topic = topic.into();
+        let group = group.into();
         self.submit_change(move |model| {
             model.plan_delete_group(
                 stream.to_wire_identifier()?,
@@ -425,7 +442,8 @@ impl Catalog {
 
     /// Returns the topic, if it exists.
     pub fn topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Option<TopicInfo> {
-        let (stream, topic) = (stream.into(), topic.into());
+        let stream = stream.into();
+        let topic = topic.into();
         let model = self.control.catalog.model();
         model.topic_info(stream.to_wire_identifier().ok()?, topic.to_wire_identifier().ok()?)
     }
@@ -448,8 +466,11 @@ impl Catalog {
         topic: impl Into<Ident>,
         group: impl Into<Ident>,
     ) -> Option<GroupInfo> {
-        let (stream, topic, group) = (stream.into(), topic.into(), group.into());
-        let (stream, topic) = (stream.to_wire_identifier().ok()?, topic.to_wire_identifier().ok()?);
+        let stream = stream.into();
+        let topic = topic.into();
+        let group = group.into();
+        let stream = stream.to_wire_identifier().ok()?;
+        let topic = topic.to_wire_identifier().ok()?;
         self.control.catalog.model().group_info(stream, topic, group.to_wire_identifier().ok()?)
     }
 
@@ -464,7 +485,8 @@ impl Catalog {
         stream: impl Into<Ident>,
         topic: impl Into<Ident>,
     ) -> Option<Vec<GroupInfo>> {
-        let (stream, topic) = (stream.into(), topic.into());
+        let stream = stream.into();
+        let topic = topic.into();
         let model = self.control.catalog.model();
         model.group_infos(stream.to_wire_identifier().ok()?, topic.to_wire_identifier().ok()?)
     }
@@ -476,7 +498,8 @@ impl Catalog {
         topic: impl Into<Ident>,
         partition: u32,
     ) -> Option<PartitionId> {
-        let (stream, topic) = (stream.into(), topic.into());
+        let stream = stream.into();
+        let topic = topic.into();
         let model = self.control.catalog.model();
         model.find_partition_id(
             stream.to_wire_identifier().ok()?,
@@ -494,7 +517,8 @@ impl Catalog {
         topic: impl Into<Ident>,
         partitioning: &Partitioning<'_>,
     ) -> Option<PartitionId> {
-        let (stream, topic) = (stream.into(), topic.into());
+        let stream = stream.into();
+        let topic = topic.into();
         let model = self.control.catalog.model();
         model.choose_partition(
             stream.to_wire_identifier().ok()?,

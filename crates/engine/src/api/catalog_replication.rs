@@ -28,7 +28,8 @@ impl Proposal {
         control: &Arc<EngineControl>,
         plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
     ) -> (Proposal, oneshot::Receiver<Result<T, ChangeError>>) {
-        let ((done, receiver), control) = (oneshot::channel(), Arc::clone(control));
+        let (done, receiver) = oneshot::channel();
+        let control = Arc::clone(control);
         let planner = move |allowed: Result<(), ChangeError>| {
             let planned = allowed.and_then(|()| {
                 let model = control.catalog.model();

@@ -350,7 +350,8 @@ impl Client {
         &self,
         partition: PartitionId,
     ) -> Waitable<impl Future<Output = Result<OpenReport, ReopenError>> + Send + use<>> {
-        let (client, mut attempt) = (self.clone(), Box::pin(self.reopen_as(partition, false)));
+        let client = self.clone();
+        let mut attempt = Box::pin(self.reopen_as(partition, false));
         Waitable::new(async move {
             let faults = &client.control.faults;
             loop {

@@ -253,7 +253,8 @@ fn shutdown_thread_panic_error() -> CloseError {
 /// journals are removed, and finally the directory lock is released.
 fn close(running: RunningEngine) -> Result<(), CloseError> {
     let RunningEngine { control, shard_threads: runtime, handles, reopener, lock } = running;
-    let (began, events) = (Instant::now(), control.events.clone());
+    let began = Instant::now();
+    let events = control.events.clone();
     control.faults.stop();
     handles.overflow_queue_by_shard.iter().for_each(|queue| queue.wait_until_sent());
     handles.catalog_overflow_queue.wait_until_sent();

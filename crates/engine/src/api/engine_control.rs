@@ -147,8 +147,8 @@ impl EngineControl {
         id: PartitionId,
     ) -> Result<oneshot::Receiver<Result<OpenReport, ReopenError>>, ReopenError> {
         let (done, response) = oneshot::channel();
-        let (reconciler, backup_lock) =
-            (Arc::clone(&self.reconciler), Arc::clone(&self.backup_lock));
+        let reconciler = Arc::clone(&self.reconciler);
+        let backup_lock = Arc::clone(&self.backup_lock);
         let is_state_machine = self.is_state_machine;
         let job = move |writer: &CatalogWriter| {
             // A node does not take part in replication until the partition is open.
@@ -215,7 +215,10 @@ impl EngineControl {
         &self,
         responses: Vec<(ShardStats, ShardRuntimeStats)>,
     ) -> EngineStats {
-        let (mut shards, mut memory, mut latencies, mut io) = (vec![], vec![], vec![], vec![]);
+        let mut shards = vec![];
+        let mut memory = vec![];
+        let mut latencies = vec![];
+        let mut io = vec![];
         for (stats, report) in responses {
             shards.push(stats);
             memory.push(report.memory);

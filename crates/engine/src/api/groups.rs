@@ -197,7 +197,8 @@ impl Groups {
         partition: u32,
         authorize: impl FnOnce(&PartitionFastPathSlot) -> Result<(OwnershipEpoch, T), GroupError>,
     ) -> Result<(AuthorizedMemberCall, T), Refusal> {
-        let (catalog, Member { group, client }) = (&self.control.catalog, member);
+        let catalog = &self.control.catalog;
+        let Member { group, client } = member;
         let slot = PartitionFastPathSlot::get_cached_or_find(
             (catalog.instance_id(), group, partition),
             || {

@@ -201,13 +201,16 @@ mod tests {
 
     #[test]
     fn detached_requests_are_sent_in_order_and_their_memory_is_bounded() {
-        let (queue, id) = (Arc::new(OverflowQueue::default()), PartitionId::new(0, 0, 0));
-        let ((release, released), (record, recorded)) = (mpsc::channel::<()>(), mpsc::channel());
+        let queue = Arc::new(OverflowQueue::default());
+        let id = PartitionId::new(0, 0, 0);
+        let (release, released) = mpsc::channel::<()>();
+        let (record, recorded) = mpsc::channel();
         drop(queue.push(id, 0, move || released.recv()));
         let producer = Arc::clone(&queue);
         let producer = thread::spawn(move || {
             for number in 0..1000 {
-                let (record, queue) = (record.clone(), Arc::clone(&producer));
+                let record = record.clone();
+                let queue = Arc::clone(&producer);
                 let send = move || record.send((number, queue.state().detached_bytes));
                 drop(producer.push(id, 1 << 20, send));
             }

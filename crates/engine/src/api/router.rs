@@ -101,8 +101,8 @@ impl Router {
         &self,
         path: impl IntoIterator<Item = Identifier<'a>>,
     ) -> RefMut<'_, Vec<u8>> {
-        let (mut topics, mut resolved) =
-            (self.route_cache.borrow_mut(), self.resolved_identifier_cache.borrow_mut());
+        let mut topics = self.route_cache.borrow_mut();
+        let mut resolved = self.resolved_identifier_cache.borrow_mut();
         let mut groups = self.group_id_cache.borrow_mut();
         let entries = topics.len().max(resolved.len()).max(groups.len());
         let changes = self.catalog_change_count.load(Ordering::Acquire);

@@ -293,7 +293,8 @@ impl ScrubWorker {
         incarnation: u64,
         offset: u64,
     ) -> Option<Scrubbed> {
-        let (mut skipped, mut attempts) = (Scrubbed::default(), 0);
+        let mut skipped = Scrubbed::default();
+        let mut attempts = 0;
         let error = loop {
             attempts += 1;
             match self.client.scrub_metered(id, offset, Arc::clone(&self.meter)).await {

@@ -39,11 +39,13 @@ pub(crate) fn main(
 ) -> ShardMain {
     let endpoints: Vec<_> =
         endpoints.into_iter().map(|endpoint| Mutex::new(Some(endpoint))).collect();
-    let (limits, panics) = (limits.clone(), Arc::clone(panics));
+    let limits = limits.clone();
+    let panics = Arc::clone(panics);
     Arc::new(move |index, platform| {
         let endpoint = endpoints[index].lock().unwrap_or_else(PoisonError::into_inner).take();
         let endpoint = endpoint.expect("the runtime calls main once for each shard");
-        let (job_queues, panics) = (Arc::clone(&job_queues), Arc::clone(&panics));
+        let job_queues = Arc::clone(&job_queues);
+        let panics = Arc::clone(&panics);
         let task = run_shard(
             index,
             endpoint,
@@ -91,7 +93,8 @@ async fn run_shard(
     let user_tasks = UserTasks::default();
     let context = shard.context(&limits.client_limits());
     let job_dispatcher = {
-        let (job_queues, user_tasks) = (Arc::clone(&job_queues), user_tasks.clone());
+        let job_queues = Arc::clone(&job_queues);
+        let user_tasks = user_tasks.clone();
         async move {
             while let Some(job) = job_queues[index].next().await {
                 let context = ShardContext::new(context.clone(), user_tasks.clone());

@@ -309,7 +309,8 @@ impl Tail {
     }
 
     fn send_poll(&mut self, limit: Option<FetchLimit>) {
-        let (shard, id) = (&self.client.shard_client, self.partition);
+        let shard = &self.client.shard_client;
+        let id = self.partition;
         let mut query = PollQuery { max_wait: self.poll_timeout(), ..self.query };
         if let Start::Offset(next) = query.from {
             let remaining = u32::try_from(self.stop_offset().saturating_sub(next).max(1));
@@ -419,7 +420,8 @@ impl Tail {
         self.fail_if_deleted_or_purged()?;
         match (mem::replace(&mut self.state, TailState::Idle), bounds) {
             (TailState::CheckingSkip { wanted, polled, sent_at, .. }, Ok(bounds)) => {
-                let (partition, missed) = (self.partition, wanted..bounds.visible_start);
+                let partition = self.partition;
+                let missed = wanted..bounds.visible_start;
                 match missed.is_empty() {
                     true => Ok(self.handle_records(polled, sent_at)),
                     false => Err(TailError::Overtaken { partition, missed }),
@@ -517,7 +519,8 @@ impl Tail {
                     }
                 }
                 TailState::Polling { call, sent_at: sent } => {
-                    let (polled, sent) = (ready!(Pin::new(call).poll(cx)), *sent);
+                    let polled = ready!(Pin::new(call).poll(cx));
+                    let sent = *sent;
                     self.fail_if_deleted_or_purged()?;
                     match polled {
                         Ok(polled) if let Some(wanted) = self.skipped_offset(&polled) => {

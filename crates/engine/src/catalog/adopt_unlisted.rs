@@ -73,7 +73,8 @@ impl CatalogModel {
         missing_dirs: MissingDirs,
     ) -> Result<Adoption, CatalogError> {
         let owners = self.partitions_by_incarnation();
-        let (mut unlisted, mut plan) = (Vec::new(), ChangePlan::default());
+        let mut unlisted = Vec::new();
+        let mut plan = ChangePlan::default();
         for &(partition, contents) in found {
             match contents {
                 PartitionDirContents::ManifestWithIncarnation(incarnation) => match owners
@@ -107,7 +108,8 @@ impl CatalogModel {
         for dirs in unlisted.chunk_by(|(a, _), (b, _)| a.stream == b.stream) {
             plan.rows.extend(self.rename_stream_if_id_may_be_reused(dirs, found, &owners));
         }
-        let (mut topics, mut next) = (BTreeMap::new(), self.next_incarnation);
+        let mut topics = BTreeMap::new();
+        let mut next = self.next_incarnation;
         for dirs in unlisted.chunk_by(|(a, _), (b, _)| (a.stream, a.topic) == (b.stream, b.topic)) {
             let empty = self.push_rows_for_topic_dirs(
                 dirs,
@@ -170,7 +172,8 @@ impl CatalogModel {
         next_incarnation: &mut u64,
         rows: &mut Vec<Row>,
     ) -> Result<u32, CatalogError> {
-        let (last, created_us) = (dirs[dirs.len() - 1].0, now_us());
+        let last = dirs[dirs.len() - 1].0;
+        let created_us = now_us();
         let PartitionId { stream, topic: id, partition } = last;
         let topics = self.streams.get(stream).map(|stream| &stream.topics);
         let listed = topics.and_then(|topics| topics.get(id)).map(|topic| &topic.record);
@@ -209,8 +212,8 @@ impl CatalogModel {
             rows.push(Row::Stream { id: stream, record: Some(StreamRecord { created_us, name }) });
         }
         let record = listed.filter(|_| !is_replaced).cloned().unwrap_or_else(|| {
-            let (name, options) =
-                (unused_placeholder_name(topics, "topic", id), Arc::new(options.clone()));
+            let name = unused_placeholder_name(topics, "topic", id);
+            let options = Arc::new(options.clone());
             TopicRecord { created_us, name, options, next_group_id: 0 }
         });
         let record = record.with_partition_count(count);

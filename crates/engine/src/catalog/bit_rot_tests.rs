@@ -42,7 +42,8 @@ fn write_catalog_as_left_by_crash(path: &Path, killed: &Path) {
 #[test]
 fn a_bit_flip_in_the_catalog_of_a_killed_process_never_silently_undoes_a_commit() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, killed) = (dir.path().join("catalog.redb"), dir.path().join("killed.redb"));
+    let path = dir.path().join("catalog.redb");
+    let killed = dir.path().join("killed.redb");
     write_catalog_as_left_by_crash(&path, &killed);
     let intact = fs::read(&killed).unwrap();
     let entries = |path: &Path| {

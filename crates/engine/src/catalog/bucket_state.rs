@@ -74,7 +74,8 @@ impl LocalCatalogInBucketFormat {
 
     /// Whether the bucket's catalog, `stored`, has changes that this catalog has never seen.
     pub(crate) fn lacks_changes_of(&self, stored: &RemoteCatalog, claim_rule: ClaimRule) -> bool {
-        let (ours, theirs) = (&self.catalog.rows, &stored.rows);
+        let ours = &self.catalog.rows;
+        let theirs = &stored.rows;
         let is_descendant = match self.claim {
             Some(claim) => claim.published_sequence >= stored.sequence,
             None => {
@@ -184,7 +185,9 @@ impl CatalogWriter {
     /// Returns the deletion grace period of each of `ended_incarnations`, and starts those that have
     /// not begun.
     pub(crate) fn start_grace_periods(&self, ended_incarnations: &[u64]) -> Vec<GracePeriod> {
-        let (now_us, mut rows, mut periods) = (now_us(), Vec::new(), Vec::new());
+        let now_us = now_us();
+        let mut rows = Vec::new();
+        let mut periods = Vec::new();
         for &ended in ended_incarnations {
             let age_us = self
                 .model()

@@ -169,8 +169,8 @@ impl CatalogModel {
     ) -> Option<TopicRoute> {
         let (stream, parent) = self.find_stream(stream)?;
         let (topic, found) = parent.find_topic(topic)?;
-        let (partitions, round_robin) =
-            (found.record.partition_count(), Arc::clone(&found.round_robin_counter));
+        let partitions = found.record.partition_count();
+        let round_robin = Arc::clone(&found.round_robin_counter);
         Some(TopicRoute {
             stream_id: stream,
             topic_id: topic,
@@ -212,14 +212,16 @@ pub(crate) fn partition_for_key(key: &[u8], count: u32) -> Option<u32> {
 
 impl Group {
     fn info(&self, stream: u32, topic: u32, id: u32) -> GroupInfo {
-        let (name, created_us) = (Arc::clone(&self.record.name), self.record.created_us);
+        let name = Arc::clone(&self.record.name);
+        let created_us = self.record.created_us;
         GroupInfo { stream, topic, id, name, created_us }
     }
 }
 
 impl Stream {
     fn info(&self, id: u32) -> StreamInfo {
-        let (name, created_us) = (Arc::clone(&self.record.name), self.record.created_us);
+        let name = Arc::clone(&self.record.name);
+        let created_us = self.record.created_us;
         let topics = u32::try_from(self.topics.len()).expect("at most 4,096");
         StreamInfo { id, name, created_us, topics }
     }

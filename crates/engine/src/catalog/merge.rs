@@ -186,7 +186,8 @@ impl Merger<'_> {
             if let Some((ours, theirs)) = local.zip(remote)
                 && ours.created_us() != theirs.created_us()
             {
-                let (is_purge, local_incarnations) = (false, ours.partition_incarnations());
+                let is_purge = false;
+                let local_incarnations = ours.partition_incarnations();
                 let shared: HashSet<u64> = local_incarnations.iter().copied().collect();
                 let conflict = IdConflict {
                     local_incarnations,
@@ -314,7 +315,8 @@ fn pick_preferring_side<T>(
     local: Option<T>,
     remote: Option<T>,
 ) -> Option<(T, MergeSide)> {
-    let (local, remote) = (local.zip(Some(MergeSide::Local)), remote.zip(Some(MergeSide::Bucket)));
+    let local = local.zip(Some(MergeSide::Local));
+    let remote = remote.zip(Some(MergeSide::Bucket));
     if side == MergeSide::Local { local.or(remote) } else { remote.or(local) }
 }
 

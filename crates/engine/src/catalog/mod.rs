@@ -278,7 +278,8 @@ impl CatalogHandle {
         let memberships = Arc::new(MembershipRegistry::new(groups));
         let (opened, open_result) = oneshot::channel();
         let (jobs, inbox) = mpsc::sync_channel::<CatalogJob>(QUEUED_JOBS_MAX);
-        let (file, events) = (path.to_owned(), events.clone());
+        let file = path.to_owned();
+        let events = events.clone();
         let thread = thread::Builder::new()
             .name("corelog-catalog".to_owned())
             .spawn(move || {
@@ -302,8 +303,8 @@ impl CatalogHandle {
             })?;
         let (model, change_count) =
             open_result.recv().expect("the thread sends a result before it ends")?;
-        let (jobs, thread) =
-            (CatalogJobQueue(Arc::new(Mutex::new(Some(jobs)))), Mutex::new(Some(thread)));
+        let jobs = CatalogJobQueue(Arc::new(Mutex::new(Some(jobs))));
+        let thread = Mutex::new(Some(thread));
         Ok(CatalogHandle { model, change_count, jobs, thread })
     }
 

@@ -111,7 +111,8 @@ impl CatalogModel {
         }
         for (stream_id, stream) in model.streams.iter() {
             for (topic_id, topic) in stream.topics.iter() {
-                let (found, wanted) = (topic.partitions.len(), topic.record.partition_count());
+                let found = topic.partitions.len();
+                let wanted = topic.record.partition_count();
                 if found as u64 != u64::from(wanted) {
                     return Err(format!(
                         "stream {stream_id}, topic {topic_id} has {found} of {wanted} partitions"
@@ -256,7 +257,8 @@ impl CatalogModel {
     ) -> Result<(), String> {
         let topic = self.topic_mut(id.stream, id.topic)?;
         let partitions = &mut topic.partitions;
-        let (index, count) = (id.partition as usize, partitions.len());
+        let index = id.partition as usize;
+        let count = partitions.len();
         match record {
             Some(record) if index == count => partitions.push(record),
             // A new incarnation under the same id means that the partition was purged.
@@ -444,7 +446,8 @@ impl Stream {
 
 impl Topic {
     fn set_record(&mut self, record: TopicRecord) {
-        let (before, after) = (self.record.partition_count(), record.partition_count());
+        let before = self.record.partition_count();
+        let after = record.partition_count();
         self.record = record;
         if before != after {
             self.groups.iter().for_each(|(_, group)| group.roster.set_partition_count(after));

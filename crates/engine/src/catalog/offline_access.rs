@@ -24,7 +24,8 @@ use crate::topic::TopicConfig;
 impl CatalogModel {
     /// Reads the catalog of `dir`. Opening a catalog writes to it, so this opens a temporary copy.
     pub(crate) fn read(dir: &DataDir) -> Result<CatalogModel, CatalogError> {
-        let (path, copy) = (dir.catalog_path(), dir.root().join(names::CATALOG_COPY_FILE));
+        let path = dir.catalog_path();
+        let copy = dir.root().join(names::CATALOG_COPY_FILE);
         let damaged = |why| CatalogError::Damaged { path: dir.catalog_path(), why };
         if !path.is_file() {
             return Err(damaged("it is missing".to_owned()));
@@ -86,8 +87,8 @@ impl CatalogModel {
         path: &Path,
         published: &RemoteCatalog,
     ) -> Result<(), CatalogError> {
-        let (&RemoteCatalog { owner, sequence, generation, .. }, mut rows) =
-            (published, self.rows());
+        let &RemoteCatalog { owner, sequence, generation, .. } = published;
+        let mut rows = self.rows();
         rows.push(Row::BucketClaim(BucketOwnerClaim {
             owner_id: owner,
             published_sequence: sequence,

@@ -89,7 +89,9 @@ impl CatalogModel {
         if let Some(other) = self.streams.id_of(&name)
             && other != id
         {
-            let (what, name, id) = (CatalogItem::Stream, name.to_string(), other);
+            let what = CatalogItem::Stream;
+            let name = name.to_string();
+            let id = other;
             return Err(ChangeError::NameTaken { what, name, id });
         }
         let record = Some(StreamRecord { name, ..stream.record.clone() });
@@ -148,7 +150,8 @@ impl CatalogModel {
         options: &TopicOptions,
         now_us: u64,
     ) -> PlanResult<Vec<PartitionId>> {
-        let (name, no_topics) = (validate_name(name)?, NamedMap::default());
+        let name = validate_name(name)?;
+        let no_topics = NamedMap::default();
         let ((stream, before), topics) =
             match self.find_stream(Identifier::String(Name::new(stream)?)) {
                 Some((id, found)) => ((id, ChangePlan::default()), &found.topics),
@@ -235,7 +238,9 @@ impl CatalogModel {
         if let Some(other) = stream.topics.id_of(&name)
             && other != id
         {
-            let (what, name, id) = (CatalogItem::Topic, name.to_string(), other);
+            let what = CatalogItem::Topic;
+            let name = name.to_string();
+            let id = other;
             return Err(ChangeError::NameTaken { what, name, id });
         }
         let options = Arc::new(update(&topic.record.options)?);
@@ -365,7 +370,8 @@ impl CatalogModel {
         let (topic_id, topic) = require_topic(stream, topic)?;
         let name = validate_name(name)?;
         if let Some(id) = topic.groups.id_of(&name) {
-            let (what, name) = (CatalogItem::ConsumerGroup, name.to_string());
+            let what = CatalogItem::ConsumerGroup;
+            let name = name.to_string();
             return Err(ChangeError::NameTaken { what, name, id });
         }
         let id = topic.record.next_group_id;
@@ -538,8 +544,8 @@ impl ChangePlan {
             let incarnation = allocator.allocate();
             let new = Some(PartitionRecord { incarnation, created_us: now_us });
             self.rows.push(Row::Partition { id, record: new });
-            let (config, retention) =
-                (record.options.config(), record.options.config().partition_retention());
+            let config = record.options.config();
+            let retention = record.options.config().partition_retention();
             let topic_state = TopicSettings { retention, ..TopicSettings::default() };
             self.created_partitions.push(PartitionEntry {
                 id,

@@ -193,7 +193,8 @@ impl TopicRecord {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let (config, explicit) = (self.options.config(), self.options.explicit());
+        let config = self.options.config();
+        let explicit = self.options.explicit();
         let flag = |set: bool, flag: u64| if set { flag } else { 0 };
         let flags = flag(config.enforce_fsync, FLAG_ENFORCE_FSYNC)
             | flag(config.preallocate_segments, FLAG_PREALLOCATE)

@@ -43,8 +43,9 @@ impl CatalogModel {
         let decode = |bytes| remote_encoding::decode(bytes, CatalogError::damaged);
         let model =
             CatalogModel::load(decode(export)?, Arc::default()).map_err(CatalogError::damaged)?;
-        let (live, mut rows, mut known) =
-            (model.partitions_by_incarnation(), model.rows(), HashSet::new());
+        let live = model.partitions_by_incarnation();
+        let mut rows = model.rows();
+        let mut known = HashSet::new();
         rows.extend([
             Row::DirectoriesCreatedBelowIncarnation(model.next_incarnation),
             Row::JournalFileCount(journal_count),

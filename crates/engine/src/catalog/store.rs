@@ -139,7 +139,8 @@ impl CatalogStore {
                 meta.get(key).map_err(|e| self.convert_error(e))?.map(|value| value.value());
             value.ok_or_else(|| self.damaged_error(format!("it has no {key}")))
         };
-        let (first, next) = (number(meta::FIRST_INCARNATION)?, number(meta::NEXT_INCARNATION)?);
+        let first = number(meta::FIRST_INCARNATION)?;
+        let next = number(meta::NEXT_INCARNATION)?;
         if first > next {
             return Err(
                 self.damaged_error(format!("its next incarnation, {next}, is before {first}"))
@@ -180,7 +181,9 @@ impl CatalogStore {
         }
         if meta.get(meta::BUCKET_CLAIM[0]).map_err(|e| self.convert_error(e))?.is_some() {
             let [owner, sequence, generation, fenced] = meta::BUCKET_CLAIM.map(number);
-            let (owner, sequence, generation) = (owner?, sequence?, generation?);
+            let owner = owner?;
+            let sequence = sequence?;
+            let generation = generation?;
             rows.push(Row::BucketClaim(BucketOwnerClaim {
                 owner_id: owner,
                 published_sequence: sequence,

@@ -63,7 +63,8 @@ fn created_items_survive_a_reopen_and_have_unique_incarnations() {
     .unwrap();
     assert_eq!((first.len(), second.len(), group), (3, 1_000, (1, 0, 0)));
     assert!(first.iter().all(|entry| entry.config.enforce_fsync));
-    let (before, next) = (format!("{:?}", catalog.model()), catalog.model().next_incarnation);
+    let before = format!("{:?}", catalog.model());
+    let next = catalog.model().next_incarnation;
     drop(catalog);
 
     let catalog = open(&path).unwrap();
@@ -214,7 +215,8 @@ fn a_corrupted_byte_is_harmless_or_reported_with_the_file_name() {
     let whole = create_stream_and_topic(&catalog, "a", 20);
     drop(catalog);
     let good = fs::read(&path).unwrap();
-    let (mut refused, mut untouched) = (0, 0);
+    let mut refused = 0;
+    let mut untouched = 0;
     for at in (0..good.len()).step_by(64).chain(0..64) {
         if good[at..].iter().take(64).all(|byte| *byte == 0) {
             continue;

@@ -149,7 +149,8 @@ impl DataDir {
 
     /// Lists the partition directories. Entries whose names are not numbers are ignored.
     pub(crate) fn list_partitions(&self) -> PartitionListing {
-        let (mut found, mut errors) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut errors = Vec::new();
         let mut ids = |dir: &Path| {
             numeric_subdirectories(dir).map_err(|error| errors.push(error)).unwrap_or_default()
         };

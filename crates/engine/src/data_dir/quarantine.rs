@@ -258,7 +258,8 @@ impl QuarantineReader {
         while at < self.len && !self.search_budget.borrow().is_used_up() {
             let header =
                 self.read_header_at(at)?.filter(|it| it.partition_id == u64::from(id.partition));
-            let (len, lead) = (header.map_or(0, |it| it.batch_length), at.min(FRAME_HEADER_BYTES));
+            let len = header.map_or(0, |it| it.batch_length);
+            let lead = at.min(FRAME_HEADER_BYTES);
             let bytes = self.read_zero_padded(at - lead, lead + len)?;
             let (before, bytes) = bytes.split_at(lead as usize);
             if let Ok(batch) = UnverifiedBatch::new(bytes).and_then(UnverifiedBatch::verify_stored)

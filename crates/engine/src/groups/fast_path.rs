@@ -41,7 +41,8 @@ impl PartitionFastPathSlot {
         partition: u32,
         state: Option<FastPathPartitionState>,
     ) -> Arc<PartitionFastPathSlot> {
-        let (roster, state) = (Arc::downgrade(roster), Mutex::new(state));
+        let roster = Arc::downgrade(roster);
+        let state = Mutex::new(state);
         Arc::new(PartitionFastPathSlot { roster, group, partition, state })
     }
 
@@ -172,7 +173,8 @@ mod tests {
 
     #[test]
     fn repeated_polls_without_a_rebalance_take_the_group_lock_once_per_partition() {
-        let (roster, client) = (new_roster(), ClientId(1));
+        let roster = new_roster();
+        let client = ClientId(1);
         roster.join(client).unwrap();
         LOCKS.set(0);
         for number in 0..100 {
@@ -188,12 +190,16 @@ mod tests {
     #[test]
     fn a_group_behaves_the_same_with_and_without_the_fast_path() {
         for seed in 0..200 {
-            let (mut rng, fast, plain) =
-                (fastrand::Rng::with_seed(seed), new_roster(), new_roster());
-            let (mut polls, mut stores) = (Vec::new(), Vec::new());
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let fast = new_roster();
+            let plain = new_roster();
+            let mut polls = Vec::new();
+            let mut stores = Vec::new();
             for _ in 0..400 {
-                let (client, partition) = (ClientId(rng.u128(..3)), rng.u32(..4));
-                let (offset, flag) = (rng.bool().then(|| rng.u64(..4)), rng.bool());
+                let client = ClientId(rng.u128(..3));
+                let partition = rng.u32(..4);
+                let offset = rng.bool().then(|| rng.u64(..4));
+                let flag = rng.bool();
                 match rng.u32(..40) {
                     0..3 => assert_eq!(fast.join(client), plain.join(client)),
                     3 => assert_eq!(fast.leave(client), plain.leave(client)),

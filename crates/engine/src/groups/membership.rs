@@ -103,7 +103,8 @@ impl MembershipRegistry {
     fn resize_partition_quota(&self, before: u32, after: u32) -> Result<(), GroupError> {
         let mut usage = self.lock();
         let others = usage.partition_count - before as usize;
-        let (sum, max) = (others + after as usize, self.limits.total_partitions_max);
+        let sum = others + after as usize;
+        let max = self.limits.total_partitions_max;
         if after > before && sum > max {
             return Err(GroupError::TooMany { what: "partitions in groups with members", max });
         }
@@ -216,8 +217,8 @@ impl GroupRoster {
     }
 
     pub(crate) fn current_assignment(&self, client: ClientId) -> Result<Assignment, GroupError> {
-        let (key, generation) =
-            ((self.unique_number, client), self.generation.load(Ordering::Acquire));
+        let key = (self.unique_number, client);
+        let generation = self.generation.load(Ordering::Acquire);
         if let Some(cached) = assignment_cache::get(key, generation, self.registry.elapsed_us()) {
             return Ok(cached);
         }
@@ -464,7 +465,8 @@ mod tests {
             let roster = GroupRoster::new(GroupId::new(0, 0, 0), 4, &registry);
             let mut rng = fastrand::Rng::with_seed(seed);
             for _ in 0..200 {
-                let (client, partition) = (ClientId(rng.u128(..3)), rng.u32(..4));
+                let client = ClientId(rng.u128(..3));
+                let partition = rng.u32(..4);
                 match rng.u32(..12) {
                     0..3 => drop(roster.join(client)),
                     3 => drop(roster.leave(client)),

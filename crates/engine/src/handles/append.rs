@@ -79,7 +79,8 @@ impl Append {
         offset: Option<u64>,
         messages: impl IntoIterator<Item: AsMessage>,
     ) -> Self {
-        let (binding, lane) = (Arc::clone(&topic.binding), Arc::clone(&topic.lane));
+        let binding = Arc::clone(&topic.binding);
+        let lane = Arc::clone(&topic.lane);
         let run = lane.sequence.current_run();
         let origin = APPENDS.with(|appends| Origin {
             thread: appends.id,
@@ -152,13 +153,15 @@ fn submit(
     run: Run,
     origin: Origin,
 ) -> Result<Stage> {
-    let (id, binding) = (topic.id()?, &topic.binding);
+    let id = topic.id()?;
+    let binding = &topic.binding;
     binding.check_not_deleted()?;
     topic.lane.check_no_refusal(origin.thread)?;
     if topic.ack == Ack::Appended {
         topic.lane.expect_early_ack();
     }
-    let (client, queue) = (binding.append_client(), binding.overflow_queue(id));
+    let client = binding.append_client();
+    let queue = binding.overflow_queue(id);
     let position = offset.map(|offset| {
         (Position { incarnation: topic.lane.incarnation, offset }, topic.lane.truncations.clone())
     });
@@ -168,7 +171,8 @@ fn submit(
         Attempt::Sent(call) => return Ok(Stage::Sent(call)),
         Attempt::Busy(prepared) => prepared,
     };
-    let (client, lane) = (client.clone(), Arc::clone(&topic.lane));
+    let client = client.clone();
+    let lane = Arc::clone(&topic.lane);
     let queued = queue.push(id, prepared.batch_bytes(), move || {
         SentFromQueue(Some((prepared.send_blocking(&client), lane, origin)))
     })?;

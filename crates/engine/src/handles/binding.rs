@@ -55,7 +55,8 @@ impl Binding {
         // The catalog is locked while the clients are pinned. Any earlier topic with these ids is then
         // known to be deleted, and this one is not.
         let bind = |model: &CatalogModel, identity: Resolved| {
-            let (stream_id, topic_id) = (identity.stream.id, identity.topic?.id);
+            let stream_id = identity.stream.id;
+            let topic_id = identity.topic?.id;
             let partitions = model.topic_options(stream_id, topic_id)?.config().partitions;
             let incarnation =
                 |number| model.incarnation(PartitionId::new(stream_id, topic_id, number));
@@ -177,7 +178,9 @@ impl Binding {
         self: &Arc<Self>,
         change: impl Fn(&Catalog, u32, u32) -> Change<T> + Send + 'static,
     ) -> impl Future<Output = Result<T>> + Send + 'static {
-        let (binding, stream, topic) = (Arc::clone(self), self.stream_id, self.topic_id);
+        let binding = Arc::clone(self);
+        let stream = self.stream_id;
+        let topic = self.topic_id;
         let catalog =
             self.client().catalog().only_if(stream.into(), Some(topic.into()), self.identity);
         let changed = submit_change(&self.clients, catalog, move |it| change(it, stream, topic));

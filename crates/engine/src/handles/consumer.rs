@@ -45,9 +45,11 @@ impl Consumer {
     /// Finds or creates the consumer `name`, which holds retention in the partition of `topic`, or
     /// in all partitions if none is selected.
     pub(super) fn open(topic: &Topic, name: &str) -> Pending<Consumer> {
-        let (handle, name) = (topic.clone(), Arc::<str>::from(name));
+        let handle = topic.clone();
+        let name = Arc::<str>::from(name);
         let partition = topic.id().ok().map(|id| id.partition);
-        let (stream, topic_id) = (topic.binding.stream_id, topic.binding.topic_id);
+        let stream = topic.binding.stream_id;
+        let topic_id = topic.binding.topic_id;
         let found = topic
             .binding
             .look_up(|model| model.consumer_group_id(stream, topic_id, partition, &name));
@@ -111,7 +113,8 @@ impl Consumer {
     /// Returns the offset of the next message to process. [Trimming](Topic::trim) to it deletes the
     /// processed messages.
     pub fn position(&self) -> Pending<u64> {
-        let (next, offsets) = (self.offset_after_commit(), self.topic.offsets());
+        let next = self.offset_after_commit();
+        let offsets = self.topic.offsets();
         self.topic.pending(async move { Ok(next.await?.max(offsets.await?.start)) })
     }
 
@@ -145,7 +148,8 @@ impl Consumer {
 
     /// Returns the key of the stored position, unless the consumer was deleted.
     fn key(&self) -> Result<ConsumerKey> {
-        let ([stream, topic], group) = (self.topic.wire_ids(), Identifier::Numeric(self.group_id));
+        let [stream, topic] = self.topic.wire_ids();
+        let group = Identifier::Numeric(self.group_id);
         match self.topic.binding.look_up(|model| model.group_info(stream, topic, group))? {
             Some(_) => Ok(ConsumerKey::group(self.group_id)),
             None => Err(TopicError::ConsumerDeleted { name: self.name.to_string() }.into()),

@@ -178,7 +178,8 @@ impl Reader {
 
     /// Returns the next wait of a reader that has a timeout and has failed.
     fn repeated_failure(&self) -> Option<Pending<Vec<InitialState>>> {
-        let (timeout, cause) = (self.timeout?.min(FOREVER), self.failure.clone()?);
+        let timeout = self.timeout?.min(FOREVER);
+        let cause = self.failure.clone()?;
         Some(Pending::new(Arc::clone(&self.subject), async move {
             Delay::new(timeout).await;
             Err(TopicError::ReaderFailed { cause }.into())

@@ -135,7 +135,8 @@ impl Topic {
     /// that. The other appends are durable. Each handle reports a failure once, and so does the thread
     /// that has dropped it.
     pub fn flush(&self) -> Pending<()> {
-        let (lane, run) = (Arc::clone(&self.lane), self.lane.sequence.current_run());
+        let lane = Arc::clone(&self.lane);
+        let run = self.lane.sequence.current_run();
         let refusal = lane.check_no_refusal(thread::current().id());
         let flushed = self.request(|client, id| client.flush(id, Ack::Durable), |()| ());
         self.pending(async move {

@@ -34,7 +34,8 @@ pub(crate) struct JobQueue<C> {
 
 impl<C> Default for JobQueue<C> {
     fn default() -> Self {
-        let (jobs, replies) = (VecDeque::new(), Vec::new());
+        let jobs = VecDeque::new();
+        let replies = Vec::new();
         JobQueue {
             state: Mutex::new(JobQueueState {
                 jobs,
@@ -127,7 +128,8 @@ impl<C> JobQueue<C> {
     pub(crate) fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
-        let (jobs, waker) = (std::mem::take(&mut state.jobs), state.waker.take());
+        let jobs = std::mem::take(&mut state.jobs);
+        let waker = state.waker.take();
         drop(state);
         drop(jobs);
         waker.into_iter().for_each(Waker::wake);

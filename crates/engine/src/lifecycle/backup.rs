@@ -209,7 +209,8 @@ fn attempt_backup(
     guard: &BackupGuard,
     damage: &mut FoundDamage,
 ) -> Result<BackupReport, BackupError> {
-    let (from, expected) = (reconciler.dir(), &settings.expected);
+    let from = reconciler.dir();
+    let expected = &settings.expected;
     let shards = client.shards().clone();
     // The catalog cannot change between its copy and the instant that the partitions show.
     let (catalog, barrier) = query_catalog_model(jobs, move |model| {
@@ -245,7 +246,8 @@ fn attempt_backup(
         // Without a partition, nothing shows that tiering is turned off.
         is_untiered = snapshots.iter().any(Option::is_some)
             && snapshots.iter().flatten().all(Snapshot::is_independent_of_bucket);
-        let (mut total_bytes, mut needed_bytes) = (0, 0);
+        let mut total_bytes = 0;
+        let mut needed_bytes = 0;
         for (entry, snapshot) in catalog.partitions.iter().zip(&snapshots) {
             let Some(snapshot) = snapshot else { continue };
             let bytes = partition::bytes_to_save(snapshot, settings.options);
@@ -350,7 +352,8 @@ fn is_inside(path: &Path, root: &Path) -> bool {
 /// Creates the destination and marks it as incomplete.
 fn create_destination(from: &DataDir, to: &Path) -> Result<DataDir, BackupError> {
     let path = std::path::absolute(to).map_err(to_io_error(IoOp::CreateDir, to))?;
-    let (target, root) = (resolve_symlinks(&path), resolve_symlinks(from.root()));
+    let target = resolve_symlinks(&path);
+    let root = resolve_symlinks(from.root());
     if [names::STREAMS_DIR, names::TRASH_DIR, JOURNAL_DIR]
         .iter()
         .any(|own| target.starts_with(resolve_symlinks(&root.join(own))))
@@ -481,7 +484,8 @@ fn copy_top_level_files(
     to: &DataDir,
 ) -> Result<(), IoError> {
     for entry in list_dir(from.root())? {
-        let (name, path) = (entry.file_name(), entry.path());
+        let name = entry.file_name();
+        let path = entry.path();
         let is_copied = match DataDirEntry::classify(&name) {
             DataDirEntry::Clock
             | DataDirEntry::Credentials

@@ -84,12 +84,15 @@ impl<'a> Copier<'a> {
         to: &Path,
     ) -> Result<Vec<u64>, IoError> {
         create_dirs(to)?;
-        let (end, mut damaged) = (snapshot.end(), Vec::new());
+        let end = snapshot.end();
+        let mut damaged = Vec::new();
         let sealed = snapshot.sealed().iter().filter_map(|it| snapshot.sealed_extent(*it));
         let active = (end.position > 0).then_some((end.segment..end.next_offset, end.position));
         for (offsets, len) in Vec::from_iter(sealed.chain(active)) {
-            let (segment, name) = (offsets.start, segment_file_name(offsets.start));
-            let (log, path) = (from.join(&name), to.join(&name));
+            let segment = offsets.start;
+            let name = segment_file_name(offsets.start);
+            let log = from.join(&name);
+            let path = to.join(&name);
             if path.exists() {
                 continue;
             }
@@ -157,7 +160,8 @@ impl<'a> Copier<'a> {
         bytes: u64,
         dir: &Path,
     ) -> Result<Vec<Range<u64>>, IoError> {
-        let (path, mut lost) = (dir.join(segment_file_name(offsets.start)), Vec::new());
+        let path = dir.join(segment_file_name(offsets.start));
+        let mut lost = Vec::new();
         let index = dir.join(index_file_name(offsets.start));
         let index = read_file_prefix(&index, INDEX_BYTES_MAX as usize).unwrap_or_default();
         let hints = index.as_chunks().0.iter().map(IndexEntry::decode).collect();
@@ -214,7 +218,8 @@ impl<'a> Copier<'a> {
         // credentials.
         let file = options.write(true).create_new(true).mode(0o600).open(to);
         let mut file = file.map_err(to_io_error(IoOp::Open, to))?;
-        let (mut unsynced, progress) = (0, self.progress);
+        let mut unsynced = 0;
+        let progress = self.progress;
         let write = |bytes: &[u8]| {
             file.write_all(bytes).map_err(to_io_error(IoOp::Write, to))?;
             progress.inspect(|progress| progress.add(bytes.len() as u64));
@@ -244,7 +249,8 @@ impl<'a> Copier<'a> {
         from: &Path,
         to: &Path,
     ) -> Result<(), IoError> {
-        let (name, mut bytes) = (index_file_name(segment), Vec::new());
+        let name = index_file_name(segment);
+        let mut bytes = Vec::new();
         let read = self.read_chunks(&from.join(&name), INDEX_BYTES_MAX, |chunk| {
             bytes.extend_from_slice(chunk);
             Ok(())
@@ -324,7 +330,9 @@ fn copy_around_bad_blocks(
     mut read: impl FnMut(Range<u64>, ChunkConsumer<'_>) -> Result<(), IoError>,
     mut write: impl FnMut(&[u8]) -> Result<(), IoError>,
 ) -> Result<FileCopy, IoError> {
-    let (mut at, mut single_blocks_end, mut unreadable) = (0, 0, None);
+    let mut at = 0;
+    let mut single_blocks_end = 0;
+    let mut unreadable = None;
     while at < limit {
         let is_single_block = at < single_blocks_end;
         let end = if is_single_block { limit.min(at + BLOCK as u64) } else { limit };
@@ -366,7 +374,8 @@ mod tests {
             }
             Ok(())
         };
-        let (mut written, mut expected) = (Vec::new(), source.clone());
+        let mut written = Vec::new();
+        let mut expected = source.clone();
         let write = |bytes: &[u8]| {
             written.extend_from_slice(bytes);
             Ok(())

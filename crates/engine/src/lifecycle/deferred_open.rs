@@ -172,7 +172,8 @@ impl DeferredPartitionOpener {
         let job = Arc::new(job);
         let run = move || {
             loop {
-                let ((done, next), job) = (oneshot::channel(), Arc::clone(&job));
+                let (done, next) = oneshot::channel();
+                let job = Arc::clone(&job);
                 let pause =
                     match jobs.submit(move |writer| done.send(job(writer)).unwrap_or_default()) {
                         Ok(()) => next.recv().unwrap_or(Some(RETRY_DELAY)),

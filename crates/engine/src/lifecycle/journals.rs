@@ -149,7 +149,9 @@ impl Journals {
         } else {
             JournalSetupStage::Done
         };
-        let (damaged, replaying, stage) = (BTreeSet::new(), BTreeSet::new(), Mutex::new(stage));
+        let damaged = BTreeSet::new();
+        let replaying = BTreeSet::new();
+        let stage = Mutex::new(stage);
         let mut journals = Journals {
             dir,
             shards,
@@ -174,20 +176,19 @@ impl Journals {
         numbers: &BTreeSet<u32>,
         model: &CatalogModel,
     ) -> Result<(), OpenError> {
-        let (live, is_rebuilt) = (
-            model.partitions_by_incarnation(),
-            self.dir.journal_dir().join(CATALOG_REBUILT_MARKER).exists(),
-        );
+        let live = model.partitions_by_incarnation();
+        let is_rebuilt = self.dir.journal_dir().join(CATALOG_REBUILT_MARKER).exists();
         let mut replays = vec![Vec::new(); self.shards.count()];
         let read = |number: u32| {
             let shard = number as usize % self.shards.count();
             self.shards.read_journal(shard, self.journal_file_path(number))
         };
         let calls: Vec<_> = numbers.iter().map(|number| (*number, read(*number))).collect();
-        let (mut all, mut unlisted) = (Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut unlisted = 0;
         for (number, first) in calls {
-            let (mut result, started) =
-                (wait_retrying_while_busy(first, || read(number)), Instant::now());
+            let mut result = wait_retrying_while_busy(first, || read(number));
+            let started = Instant::now();
             while is_file_locked_error(&result) && started.elapsed() < SEGMENT_LOCK_TIMEOUT {
                 thread::sleep(SEGMENT_LOCK_RETRY_DELAY);
                 result = call_retrying_while_busy(|| read(number));

@@ -96,7 +96,8 @@ impl PartitionOpener {
         tier: Option<&Tier>,
         events: EventLogger,
     ) -> PartitionOpener {
-        let (bucket, started_us) = (BucketChecker::new(dir.clone(), tier), now_us());
+        let bucket = BucketChecker::new(dir.clone(), tier);
+        let started_us = now_us();
         PartitionOpener {
             dir,
             shards,
@@ -123,7 +124,8 @@ impl PartitionOpener {
         progress.set_total(entries.len());
         let mut results = Vec::with_capacity(entries.len());
         self.register_partitions(model, &entries);
-        let (known, dir_of) = (self.dir.known_dirs(), |id| self.dir.partition_dir(id));
+        let known = self.dir.known_dirs();
+        let dir_of = |id| self.dir.partition_dir(id);
         let opened_before: HashSet<_> =
             entries.iter().map(|it| it.id).filter(|id| known.is_recorded(&dir_of(*id))).collect();
         let mut finish = |entry: &PartitionEntry, call| {
@@ -251,7 +253,8 @@ impl PartitionOpener {
         call: Call<OpenReport, ControlError>,
         progress: &StartupProgressTracker,
     ) -> PartitionOpenResult {
-        let (id, begin) = (entry.id, || self.start_open(model, entry));
+        let id = entry.id;
+        let begin = || self.start_open(model, entry);
         let mut result = wait_retrying_while_busy(call, begin);
         let deadline = Instant::now() + SEGMENT_LOCK_TIMEOUT;
         while matches!(as_storage_open_error(&result), Some(OpenError::Locked { .. }))
@@ -329,8 +332,8 @@ impl PartitionOpener {
         entry: &PartitionEntry,
         report: &OpenReport,
     ) -> TopicSettings {
-        let (mut topic_state, PartitionId { stream, topic, .. }) =
-            (entry.retention_and_groups.clone(), entry.id);
+        let mut topic_state = entry.retention_and_groups.clone();
+        let PartitionId { stream, topic, .. } = entry.id;
         let is_newer =
             |group: &u32| (entry.retention_and_groups.next_group..u32::MAX).contains(group);
         let newer: Vec<u32> = report.stored_groups.iter().copied().filter(is_newer).collect();

@@ -115,8 +115,8 @@ mod tests {
 
     #[test]
     fn the_listener_receives_progress_reports_and_can_cancel_startup() {
-        let (tracker, reports) =
-            (StartupProgressTracker::default(), Arc::new(Mutex::new(Vec::new())));
+        let tracker = StartupProgressTracker::default();
+        let reports = Arc::new(Mutex::new(Vec::new()));
         tracker.set_total(3);
         let notes = Arc::clone(&reports);
         let listener = ProgressListener::new(move |progress| {

@@ -75,7 +75,8 @@ pub fn rebuild_catalog(
     path: impl AsRef<Path>,
     options: impl Into<TopicOptions>,
 ) -> Result<Rebuilt, OpenError> {
-    let (path, options) = (path.as_ref(), options.into());
+    let path = path.as_ref();
+    let options = options.into();
     let streams = path.join(names::STREAMS_DIR);
     let owner = fs::metadata(&streams)
         .or_else(|error| fs::metadata(path.join(SAVED_CATALOG_FILE)).map_err(|_| error))
@@ -92,7 +93,8 @@ pub fn rebuild_catalog(
     let _lock = DirLock::acquire(&dir)?;
     chown_to_owner(&dir.lock_path())?;
     let DirectoryScan { found, groups } = scan_partitions(&dir).map_err(OpenError::Directory)?;
-    let (catalog, draft) = (dir.catalog_path(), dir.root().join(names::CATALOG_REBUILD_FILE));
+    let catalog = dir.catalog_path();
+    let draft = dir.root().join(names::CATALOG_REBUILD_FILE);
     let journals = JournalFiles::find(&dir).map_err(OpenError::Directory)?;
     // An engine with allocated journals creates a partition's directory on first use, and keeps the
     // journals' directory after a close.
@@ -212,7 +214,8 @@ struct DirectoryScan {
 
 fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
     let ids = dir.list_partitions().require_complete()?;
-    let (mut found, mut groups) = (Vec::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut groups = BTreeSet::new();
     for id in ids {
         let path = dir.partition_dir(id);
         found.push(match dir.classify_partition_dir(id)? {
@@ -302,7 +305,8 @@ fn add_directories_to_catalog(
     }
     let model = writer.model();
     let describe = |((stream, topic), missing): ((u32, u32), u32)| {
-        let (stream, topic) = (Identifier::Numeric(stream), Identifier::Numeric(topic));
+        let stream = Identifier::Numeric(stream);
+        let topic = Identifier::Numeric(topic);
         let topic = model.topic_info(stream, topic)?;
         Some(AdoptedTopic { stream: model.stream_info(stream)?, topic, missing })
     };

@@ -127,7 +127,8 @@ impl PartitionReconciler {
     ) -> StartupResult {
         let model = writer.model();
         self.opener.bare_mount_points(&model);
-        let (mut entries, mut discarded) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut discarded = Vec::new();
         for step in startup_steps(&model) {
             match step {
                 // The directory is already in the trash. Anything at its old path was created
@@ -237,7 +238,8 @@ impl PartitionReconciler {
         writer: &CatalogWriter,
         phase: EnginePhase,
     ) -> Option<Duration> {
-        let (due, model) = (self.deferred_opener.take_partitions_to_open(phase), writer.model());
+        let due = self.deferred_opener.take_partitions_to_open(phase);
+        let model = writer.model();
         let entries = due.iter().filter_map(|(id, _)| model.partition_entry(*id)).collect();
         let admit =
             |(id, _): &PartitionOpenResult| self.deferred_opener.release_waiting_requests(*id);
@@ -368,7 +370,9 @@ impl PartitionReconciler {
         model: &CatalogModel,
         plan: &ChangePlan,
     ) -> Vec<FailedPartition> {
-        let (mut closes, mut to_open, mut discarded) = (Vec::new(), Vec::new(), Vec::new());
+        let mut closes = Vec::new();
+        let mut to_open = Vec::new();
+        let mut discarded = Vec::new();
         let mut failures = Vec::new();
         self.opener
             .forget_incarnations(plan.ended_incarnations.iter().map(|ended| ended.incarnation));

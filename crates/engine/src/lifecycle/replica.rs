@@ -73,7 +73,8 @@ impl OfflineReplica {
     /// # Errors
     /// The rows are invalid, or the file cannot be written.
     pub fn replace_catalog(&mut self, export: &[u8], history: &[&[u8]]) -> Result<(), OpenError> {
-        let (path, previous) = (self.dir.catalog_path(), self.catalog.take());
+        let path = self.dir.catalog_path();
+        let previous = self.catalog.take();
         let journals =
             super::journals::journal_numbers_on_disk(&self.dir).map_err(OpenError::Directory)?;
         let remains = SurvivingLocalState {
@@ -140,7 +141,8 @@ impl OfflineReplica {
 }
 
 fn open_catalog(dir: &DataDir) -> Result<Option<CatalogHandle>, CatalogError> {
-    let (path, events) = (dir.catalog_path(), EventLogger::new(dir.root(), Duration::MAX));
+    let path = dir.catalog_path();
+    let events = EventLogger::new(dir.root(), Duration::MAX);
     match path.exists().then(|| CatalogHandle::open(&path, GroupLimits::default(), &events)) {
         Some(Err(CatalogError::Damaged { .. } | CatalogError::Store(_))) => Ok(None),
         opened => opened.transpose(),

@@ -186,9 +186,11 @@ impl Trash {
         let sources: BTreeSet<PathBuf> = sort::into_tree(discarded.iter().filter_map(source));
         let mut work: Vec<_> =
             discarded.into_iter().map(|ended| (ended, self.path_in_trash(ended))).collect();
-        let (before, trash, jobs) = (remover.take(), self.dir.trash_dir(), self.jobs.clone());
-        let (stop, removed) =
-            (Arc::clone(&self.stop_requested), Arc::clone(&self.completed_deletions));
+        let before = remover.take();
+        let trash = self.dir.trash_dir();
+        let jobs = self.jobs.clone();
+        let stop = Arc::clone(&self.stop_requested);
+        let removed = Arc::clone(&self.completed_deletions);
         let spawned = thread::Builder::new().name("corelog-trash".to_owned()).spawn(move || {
             if let Some(before) = before {
                 let _ = before.join();

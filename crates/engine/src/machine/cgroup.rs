@@ -276,7 +276,8 @@ impl V1Hierarchies<'_> {
 }
 
 fn parse_cpu_quota(quota: &str, period: &str) -> Option<Quota<f64>> {
-    let (quota, period): (f64, f64) = (quota.parse().ok()?, period.parse().ok()?);
+    let quota: f64 = quota.parse().ok()?;
+    let period: f64 = period.parse().ok()?;
     (period > 0.0).then(|| Quota::At(quota / period))
 }
 

@@ -140,7 +140,8 @@ impl Resources {
     /// Returns `limits` for `shards` shards, with the values that are at their defaults scaled down
     /// to fit.
     pub fn fit(&self, mut limits: Limits, shards: usize) -> Limits {
-        let (default, shards) = (Limits::default(), shards.max(1));
+        let default = Limits::default();
+        let shards = shards.max(1);
         let memory = (self.memory_bytes / shards).max(1);
         // Opening a partition reads its last batch. If memory is too small for every shard to hold
         // a batch of the maximum size, each shard opens one partition at a time.

@@ -412,7 +412,9 @@ pub(super) fn register_all_descriptions(recorder: &dyn Recorder) {
 
 fn register_descriptions<S>(recorder: &dyn Recorder, metrics: &[Metric<S>]) {
     for Metric { name, kind, unit, description, .. } in metrics {
-        let (key, unit, description) = (KeyName::from(*name), Some(*unit), (*description).into());
+        let key = KeyName::from(*name);
+        let unit = Some(*unit);
+        let description = (*description).into();
         match kind {
             MetricKind::Counter => recorder.describe_counter(key, unit, description),
             MetricKind::Gauge => recorder.describe_gauge(key, unit, description),

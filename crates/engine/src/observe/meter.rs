@@ -182,8 +182,8 @@ impl IoObserver for ShardLatencyMeter {
     }
 
     fn report_hangs(&self) -> bool {
-        let (now, threshold) =
-            (ticks(), self.events.slow_io_threshold() * HANG_TO_SLOW_THRESHOLD_RATIO);
+        let now = ticks();
+        let threshold = self.events.slow_io_threshold() * HANG_TO_SLOW_THRESHOLD_RATIO;
         let mut next_index = 0;
         // No borrow is held while an event is logged, because the subscriber can run arbitrary
         // code.
@@ -214,10 +214,8 @@ mod tests {
     #[test]
     fn operations_are_timed_by_kind_and_counted_while_in_flight() {
         let (meter, path) = meter_and_test_path(Duration::from_secs(3600));
-        let (read, write) = (
-            ObservedOperation::begin(meter.clone(), IoOp::Read, &path, Some(0)),
-            ObservedOperation::begin(meter.clone(), IoOp::Write, &path, None),
-        );
+        let read = ObservedOperation::begin(meter.clone(), IoOp::Read, &path, Some(0));
+        let write = ObservedOperation::begin(meter.clone(), IoOp::Write, &path, None);
         assert_eq!(meter.snapshot().1.under_way, 2);
         assert!(meter.report_hangs());
         drop(read);

@@ -26,7 +26,8 @@ impl ShardObserver {
     }
 
     fn log_notice(&self, id: PartitionId, notice: &Notice<'_>) {
-        let (shard, events) = (self.meter.shard(), self.meter.events());
+        let shard = self.meter.shard();
+        let events = self.meter.events();
         match notice {
             Notice::Poisoned(fault) => events.log_partition_poisoned(shard, id, fault),
             Notice::StorageFull(error) => events.log_storage_full(shard, id, error),
@@ -90,7 +91,8 @@ impl Observer for ShardObserver {
     }
 
     fn journal(&self, notice: &JournalNotice<'_>) {
-        let (shard, events) = (self.meter.shard(), self.meter.events());
+        let shard = self.meter.shard();
+        let events = self.meter.events();
         match notice {
             JournalNotice::Failed(error) => events.log_journal_failed(shard, error),
             JournalNotice::Stalled => events.log_journal_stalled(shard),
@@ -101,7 +103,8 @@ impl Observer for ShardObserver {
 
     fn notice(&self, id: PartitionId, notice: &ShardNotice<'_>) {
         self.faults.observe(id, notice);
-        let (shard, events) = (self.meter.shard(), self.meter.events());
+        let shard = self.meter.shard();
+        let events = self.meter.events();
         match notice {
             ShardNotice::Opened { report, reopened } => {
                 events.log_partition_opened(shard, id, report, *reopened);
@@ -169,7 +172,9 @@ mod tests {
 
         fn event(&self, event: &Event<'_>) {
             let metadata = event.metadata();
-            let (name, target, level) = (metadata.name(), metadata.target(), metadata.level());
+            let name = metadata.name();
+            let target = metadata.target();
+            let level = metadata.level();
             self.0.lock().unwrap().push(format!("{name} {target} {level}"));
             event.record(&mut *self.1.lock().unwrap());
             assert_ne!(name, "storage_back", "a subscriber that panics");
@@ -180,8 +185,8 @@ mod tests {
     /// panic in the embedder's subscriber must have no other effect.
     #[test]
     fn a_partition_panic_is_logged_and_a_subscriber_panic_is_caught() {
-        let (subscriber, panics) =
-            (RecordingSubscriber::default(), Arc::new(PanicStats::default()));
+        let subscriber = RecordingSubscriber::default();
+        let panics = Arc::new(PanicStats::default());
         let observer = ShardObserver::new(
             Rc::new(ShardLatencyMeter::new(2, EventLogger::for_test())),
             Arc::clone(&panics),

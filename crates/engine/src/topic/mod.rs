@@ -146,7 +146,8 @@ fn validate_expiry(expiry: Option<Duration>) -> Result<(), OptionError> {
     let us = expiry.as_micros();
     let whole = Duration::from_micros(us as u64) == expiry;
     if us == 0 || us >= u128::from(NO_LIMIT) || !whole {
-        let (key, found) = ("message_expiry", format!("{expiry:?}"));
+        let key = "message_expiry";
+        let found = format!("{expiry:?}");
         let allowed = "whole microseconds from 1 to 18446744073709551614";
         return Err(OptionError::Value { key, found, allowed });
     }

@@ -166,7 +166,8 @@ impl TopicOptions {
     /// Returns the update that raises this topic's limits to those of `wanted`. Fails if `wanted`
     /// differs in any other way. A setting that has its default value there is not compared.
     pub(crate) fn update_to_match(&self, wanted: &Self) -> Result<super::TopicUpdate, OptionError> {
-        let (stored, default) = (&self.config, TopicConfig::default());
+        let stored = &self.config;
+        let default = TopicConfig::default();
         macro_rules! differs {
             ($field:ident) => {
                 wanted.config.$field != default.$field && wanted.config.$field != stored.$field
@@ -252,7 +253,8 @@ impl TopicOptions {
     /// Returns two encoded options blocks: the explicitly set values, and the defaults of all other
     /// options. `keys` selects the option keys under which durability is reported.
     pub fn blocks(&self, keys: OptionKeys) -> (Vec<u8>, Vec<u8>) {
-        let (mut explicit, mut derived) = (VecMap::new(), VecMap::new());
+        let mut explicit = VecMap::new();
+        let mut derived = VecMap::new();
         for option in keys.options() {
             let key = option.key();
             match self.explicitly_set_values.get(key) {
@@ -439,7 +441,8 @@ fn parse_key(key: &str) -> Result<TopicOption, OptionError> {
 }
 
 fn invalid_value_error(option: TopicOption, value: HeaderValue<'_>) -> OptionError {
-    let (key, allowed) = (option.key(), option.allowed_values_description());
+    let key = option.key();
+    let allowed = option.allowed_values_description();
     OptionError::Value { key, found: format!("{value:?}"), allowed }
 }
 

@@ -21,7 +21,8 @@ fn messages(count: usize) -> impl Iterator<Item = Message<'static>> {
 fn every_append_api_stores_the_same_bytes_as_the_batch_builder() {
     let dir = fresh_dir("append_messages");
     let (engine, client) = open_with_topic(&dir, 2, small_segments_config());
-    let (mut sent, mut producer) = (Vec::new(), client.producer(PARTITION));
+    let mut sent = Vec::new();
+    let mut producer = client.producer(PARTITION);
     for count in [1, 2, 100] {
         let on_shard = |index| {
             block_on(engine.run_on_shard(index, move |shard| {
@@ -55,7 +56,8 @@ fn appending_messages_that_cannot_form_a_valid_batch_fails_and_stores_nothing() 
         }
     };
     let valid = Message::new(b"valid");
-    let (late, malformed) = (valid.origin_timestamp(1 << 32), valid.user_headers_block(&[1]));
+    let late = valid.origin_timestamp(1 << 32);
+    let malformed = valid.user_headers_block(&[1]);
     assert_eq!(refusal(&[]), BuildError::Empty);
     assert!(matches!(refusal(&[valid, late]), BuildError::SpanTooLong { .. }));
     assert!(matches!(refusal(&[valid, malformed]), BuildError::UserHeaders(_)));
@@ -72,7 +74,8 @@ fn appending_messages_that_cannot_form_a_valid_batch_fails_and_stores_nothing() 
 fn a_task_that_sends_borrowed_messages_can_move_to_another_thread() {
     let (_engine, client) =
         open_with_topic(&fresh_dir("append_in_task"), 1, small_segments_config());
-    let (mut producer, lines) = (client.producer(PARTITION), ["one", "two"].map(String::from));
+    let mut producer = client.producer(PARTITION);
+    let lines = ["one", "two"].map(String::from);
     let task = async move {
         let messages = lines.iter().map(|line| Message::new(line.as_bytes()));
         producer.send_messages(messages, Ack::Written).await?.await

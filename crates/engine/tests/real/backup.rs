@@ -31,11 +31,13 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
     fs::set_permissions(data.join("root-password"), fs::Permissions::from_mode(0o600)).unwrap();
     client.catalog().create_group(0, 0, "billing").wait().unwrap();
     let ids = [0, 1].map(|partition| PartitionId { partition, ..PARTITION });
-    let (durable, stop) = ([0, 0].map(AtomicU64::new), AtomicBool::new(false));
+    let durable = [0, 0].map(AtomicU64::new);
+    let stop = AtomicBool::new(false);
     let mut backups = Vec::new();
     thread::scope(|scope| {
         for (id, durable) in ids.iter().zip(&durable) {
-            let (client, stop) = (&client, &stop);
+            let client = &client;
+            let stop = &stop;
             scope.spawn(move || {
                 for tag in (0..1_000).take_while(|_| !stop.load(Ordering::Relaxed)) {
                     client.append(*id, tagged_batch(tag, 1, 70_001), Ack::Durable).wait().unwrap();
@@ -60,7 +62,8 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
         let password = fs::metadata(report.path.join("root-password")).unwrap();
         assert_eq!((password.len(), password.mode() & 0o777), (6, 0o600));
         let engine = builder(&report.path, 1).open().unwrap();
-        let (opened, restored) = (engine.opened(), engine.client());
+        let opened = engine.opened();
+        let restored = engine.client();
         assert!(opened.not_clean.is_empty() && opened.unlisted.is_empty(), "{opened:?}");
         assert_eq!(&*restored.catalog().group(0, 0, 0).unwrap().name, "billing");
         assert_eq!(restored.offset(PARTITION, ConsumerKey::group(0)).wait().unwrap(), Some(round));
@@ -75,7 +78,9 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
 #[test]
 fn truncating_a_hard_linked_segment_does_not_change_the_other_copy() {
     let dir = fresh_dir("backup_truncation");
-    let (data, first, second) = (dir.join("data"), dir.join("first"), dir.join("second"));
+    let data = dir.join("data");
+    let first = dir.join("first");
+    let second = dir.join("second");
     let (_engine, client) = open_replica(&data, 10);
     for backup in [&first, &second] {
         let linked = client.backup_with(backup, BackupOptions::default().link(true));
@@ -94,7 +99,8 @@ fn truncating_a_hard_linked_segment_does_not_change_the_other_copy() {
 #[test]
 fn recovery_copies_a_hard_linked_segment_before_it_becomes_active_again() {
     let dir = fresh_dir("backup_recovery");
-    let (data, backup) = (dir.join("data"), dir.join("backup"));
+    let data = dir.join("data");
+    let backup = dir.join("backup");
     let (engine, client) = open_replica(&data, 6);
     client.backup_with(&backup, BackupOptions::default().link(true)).wait().unwrap();
     engine.close_blocking().unwrap();
@@ -132,7 +138,8 @@ fn a_running_backup_blocks_purges_and_other_backups() {
 #[test]
 fn a_failed_backup_cannot_be_opened_and_invalid_destinations_are_refused() {
     let dir = fresh_dir("backup_incomplete");
-    let (data, backup) = (dir.join("data"), dir.join("backup"));
+    let data = dir.join("data");
+    let backup = dir.join("backup");
     let (_engine, client) = open_replica(&data, 6);
     assert!(matches!(client.backup(&data).wait(), Err(BackupError::NotEmpty { .. })));
     let inside = client.backup(data.join("streams/7")).wait();
@@ -196,7 +203,8 @@ fn holes_below_the_committed_start_neither_fail_a_backup_nor_count_as_its_damage
     for (held, start) in [(0, 8), (0, 10), (2, 8), (6, 10)] {
         let dir = fresh_dir(&format!("backup_deleted_holes_{held}_{start}"));
         let (_engine, client) = open_replica(&dir.join("data"), held);
-        let (log, mut expected) = (client.log(PARTITION), Expected::default());
+        let log = client.log(PARTITION);
+        let mut expected = Expected::default();
         log.expect_offsets(0..8).wait().unwrap();
         for offset in 8..14 {
             log.append_stamped(leader_batch_at(0, offset), Ack::Durable).wait().unwrap();
@@ -233,7 +241,8 @@ fn a_restored_backup_whose_first_sync_fails_does_not_open_at_the_next_attempt() 
 
 #[test]
 fn a_backup_copies_an_embedders_files_that_are_named_like_a_brokers() {
-    let (dir, names) = (fresh_dir("backup_embedder_names"), ["cluster", "users.new"]);
+    let dir = fresh_dir("backup_embedder_names");
+    let names = ["cluster", "users.new"];
     let (_engine, client) = open_with_topic(&dir.join("data"), 1, TopicConfig::default());
     names.iter().for_each(|name| fs::write(dir.join("data").join(name), "mine").unwrap());
     client.backup(dir.join("copy")).wait().unwrap();

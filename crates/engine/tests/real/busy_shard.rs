@@ -40,8 +40,10 @@ async fn is_woken_within_one_iteration(
     shard: &ShardContext,
     remote_partition: PartitionId,
 ) -> bool {
-    let (replied, timer_fired) = (Arc::new(WakeFlag::default()), Arc::new(WakeFlag::default()));
-    let (mut timer, due) = (glommio::timer::Timer::new(TIMER_DELAY), Instant::now() + TIMER_DELAY);
+    let replied = Arc::new(WakeFlag::default());
+    let timer_fired = Arc::new(WakeFlag::default());
+    let mut timer = glommio::timer::Timer::new(TIMER_DELAY);
+    let due = Instant::now() + TIMER_DELAY;
     let is_armed = timer_fired.poll_is_pending(&mut timer);
     while Instant::now() <= due {
         std::hint::spin_loop();

@@ -36,7 +36,8 @@ fn partition_statistics_follow_appends_trims_purges_and_deletions() {
     for name in ["t", "u"] {
         catalog.create_topic("s", name, topic_config(3)).wait().expect("it is new");
     }
-    let (t, u) = (Scope::Topic { stream: 0, topic: 0 }, Scope::Topic { stream: 0, topic: 1 });
+    let t = Scope::Topic { stream: 0, topic: 0 };
+    let u = Scope::Topic { stream: 0, topic: 1 };
     let second = PartitionId { partition: 1, ..PARTITION };
     let bytes = tagged_batch(1, 3, 100_000);
     for _ in 0..5 {
@@ -109,7 +110,8 @@ fn a_purge_empties_only_the_selected_topic_or_stream() {
     for name in ["a", "b"] {
         catalog.create_topic("s", name, topic_config(2)).wait().expect("it is new");
     }
-    let (other, last) = (PartitionId::new(0, 1, 1), PartitionId::new(0, 0, 1));
+    let other = PartitionId::new(0, 1, 1);
+    let last = PartitionId::new(0, 0, 1);
     for tag in 0..5 {
         for id in [PARTITION, last, other] {
             append_tagged_batch(&client, id, tag);
@@ -260,7 +262,8 @@ fn partition_directories_that_are_not_in_the_catalog_are_reported_and_kept() {
 /// and kept there.
 #[test]
 fn creating_a_topic_over_another_engines_data_keeps_that_data_in_the_trash() {
-    let (older, dir) = (fresh_dir("catalog_older"), fresh_dir("catalog_younger"));
+    let older = fresh_dir("catalog_older");
+    let dir = fresh_dir("catalog_younger");
     let create = |client: &Client| {
         client.catalog().create_stream("s").wait().expect("it is new");
         client.catalog().create_topic("s", "t", topic_config(1)).wait().expect("it is new");

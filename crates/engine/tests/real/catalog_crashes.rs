@@ -195,7 +195,8 @@ fn startup_completes_a_catalog_change_after_a_crash_at_any_step() {
             incarnations_on_disk(&after).keys().eq(incarnations_on_disk(&live).keys()),
             "{what}"
         );
-        let (old, new) = (incarnations_on_disk(&before), incarnations_on_disk(&after));
+        let old = incarnations_on_disk(&before);
+        let new = incarnations_on_disk(&after);
         let ended = old.iter().filter(|(path, incarnation)| new.get(*path) != Some(incarnation));
         let begun = new.iter().filter(|(path, incarnation)| old.get(*path) != Some(incarnation));
         let moves = ended.map(|(path, incarnation)| {

@@ -101,7 +101,8 @@ fn offsets_and_groups_survive_changes_of_the_shard_count() {
         assert_eq!(known.id, readers);
         for id in &ids {
             let stored = |key| client.offset(*id, key).wait().expect("it is known");
-            let (own, of_group) = (stored(consumer_key(7)), stored(group_key(readers)));
+            let own = stored(consumer_key(7));
+            let of_group = stored(group_key(readers));
             assert_eq!((own, of_group), (Some(round - 1), Some(round)), "{id} on {shards}");
             let next = client.poll(*id, Poll::next(consumer_key(7))).wait().expect("it is served");
             let left = 2 * round - round;

@@ -53,7 +53,8 @@ fn a_data_directory_path_that_is_a_file_is_reported() {
 
 #[test]
 fn a_data_directory_can_be_opened_by_only_one_engine() {
-    let (one, two) = (fresh_dir("engine_one"), fresh_dir("engine_two"));
+    let one = fresh_dir("engine_one");
+    let two = fresh_dir("engine_two");
     let (first, first_client) = open_with_topic(&one, 1, TopicConfig::default());
     let (second, second_client) = open_with_topic(&two, 1, TopicConfig::default());
     for tag in 0..10 {

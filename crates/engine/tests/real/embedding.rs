@@ -187,7 +187,8 @@ fn reading_segment_files_directly_finds_durable_batches_and_changes_nothing() {
     for index in file_names(&partition_dir(&dir, PARTITION), ".index") {
         fs::remove_file(partition_dir(&dir, PARTITION).join(index)).expect("it is there");
     }
-    let (mut before, mut after) = (MtimeAndContentsByPath::new(), MtimeAndContentsByPath::new());
+    let mut before = MtimeAndContentsByPath::new();
+    let mut after = MtimeAndContentsByPath::new();
     snapshot_files(&dir, &mut before);
     assert!(read_batches_from_segment_files(&dir) == stored, "without an index");
     snapshot_files(&dir, &mut after);
@@ -216,10 +217,12 @@ fn dir_with_locked_segment(name: &str) -> (PathBuf, fs::File) {
 /// which can cancel it. A later startup still succeeds.
 #[test]
 fn a_slow_startup_reports_progress_and_can_be_cancelled() {
-    let ((dir, held), (other, other_held)) =
-        (dir_with_locked_segment("progress"), dir_with_locked_segment("progress_cancelled"));
-    let (calls, locks) = (AtomicUsize::new(0), Mutex::new(Some([held, other_held])));
-    let ((report, reported), cancelled_dir) = (mpsc::channel(), other.clone());
+    let (dir, held) = dir_with_locked_segment("progress");
+    let (other, other_held) = dir_with_locked_segment("progress_cancelled");
+    let calls = AtomicUsize::new(0);
+    let locks = Mutex::new(Some([held, other_held]));
+    let (report, reported) = mpsc::channel();
+    let cancelled_dir = other.clone();
     // The startup to cancel runs inside the progress callback of another startup, which is also
     // waiting for a file lock. This proves that cancellation is prompt: if the inner startup waited
     // until its lock timeout, the outer one, which began earlier, would time out too.

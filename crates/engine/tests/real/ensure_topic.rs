@@ -16,12 +16,13 @@ fn concurrent_and_repeated_ensure_topic_calls_return_the_same_partitions() {
     let dir = fresh_dir("ensure_race");
     for run in 1..=2 {
         let (_engine, client) = reopen_and_assert_clean_shutdown(&dir, 2);
-        let (catalog, config) =
-            (client.catalog(), TopicConfig { partitions: 3, ..small_segments_config() });
+        let catalog = client.catalog();
+        let config = TopicConfig { partitions: 3, ..small_segments_config() };
         thread::scope(|scope| {
             for topic in ["a", "b"].repeat(4) {
                 scope.spawn({
-                    let (client, config) = (&client, config.clone());
+                    let client = &client;
+                    let config = config.clone();
                     move || {
                         let ids =
                             client.catalog().ensure_topic("shop", topic, config).wait().unwrap();
@@ -44,7 +45,8 @@ fn ensure_topic_refuses_other_settings_and_creates_nothing_on_failure() {
     ensure(TopicConfig { segment_bytes: 1, ..small_segments_config() }).unwrap_err();
     assert_eq!(catalog.streams(), []);
     let ids = ensure(small_segments_config()).unwrap();
-    let (before, message_expiry) = (catalog.topic("shop", "orders"), Some(Duration::from_secs(1)));
+    let before = catalog.topic("shop", "orders");
+    let message_expiry = Some(Duration::from_secs(1));
     assert_eq!(ensure(TopicConfig::default()).unwrap(), ids);
     ensure(TopicConfig { partitions: 2, ..small_segments_config() }).unwrap_err();
     ensure(TopicConfig { message_expiry, ..small_segments_config() }).unwrap_err();

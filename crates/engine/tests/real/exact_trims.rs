@@ -27,7 +27,8 @@ fn segment_bytes_on_disk(dir: &Path) -> u64 {
 
 #[test]
 fn a_trim_inside_a_batch_holds_after_a_restart_and_in_a_backup() {
-    let (dir, backup) = (fresh_dir("trim_exact"), fresh_dir("trim_exact_backup"));
+    let dir = fresh_dir("trim_exact");
+    let backup = fresh_dir("trim_exact_backup");
     let (engine, orders) = open(&dir);
     (0..10).for_each(|_| append_numbers(&orders, 100));
     let batch_bytes = orders.size().wait().unwrap() / 10;
@@ -36,7 +37,8 @@ fn a_trim_inside_a_batch_holds_after_a_restart_and_in_a_backup() {
     orders.trim(10).wait().unwrap();
     engine.client().backup(&backup).wait().unwrap();
     let check = |(engine, orders): (Engine, Topic)| {
-        let (client, slow) = (engine.client(), orders.consumer("slow").wait().unwrap());
+        let client = engine.client();
+        let slow = orders.consumer("slow").wait().unwrap();
         let since_ever = orders.read_since(std::time::UNIX_EPOCH);
         for reader in [orders.read(..), orders.read_last(500), since_ever, slow.read()] {
             assert_eq!(offsets(reader), Vec::from_iter(990..1000));
@@ -107,7 +109,8 @@ fn a_damaged_or_lost_manifest_shows_trimmed_messages_again_and_hides_no_other() 
 
 #[test]
 fn the_start_of_a_log_is_stored_unless_a_state_machine_records_it() {
-    let (dir, backup) = (fresh_dir("trim_set_start"), fresh_dir("trim_set_start_backup"));
+    let dir = fresh_dir("trim_set_start");
+    let backup = fresh_dir("trim_set_start_backup");
     let first_offset = |engine: &Engine| {
         engine.client().log(PARTITION).set_visible(10).wait().unwrap();
         engine.client().poll(PARTITION, Poll::first()).wait().unwrap().first_offset()

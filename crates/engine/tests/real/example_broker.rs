@@ -73,7 +73,8 @@ fn every_acknowledged_request_survives_a_kill() {
     if let Some(dir) = test_dir_if_child_process() {
         return embed_tokio::run(&dir, "127.0.0.1:0").unwrap();
     }
-    let (dir, acknowledged) = (fresh_dir("example_kill"), Mutex::new(BTreeMap::new()));
+    let dir = fresh_dir("example_kill");
+    let acknowledged = Mutex::new(BTreeMap::new());
     let count = || acknowledged.lock().unwrap().len();
     let mut start = 0;
     for run in 0..4 {
@@ -92,7 +93,8 @@ fn every_acknowledged_request_survives_a_kill() {
         let before = count();
         thread::scope(|scope| {
             for producer in 0..4 {
-                let (mut connection, acknowledged) = (broker.connect(), &acknowledged);
+                let mut connection = broker.connect();
+                let acknowledged = &acknowledged;
                 scope.spawn(move || {
                     for number in 0.. {
                         let payload = format!("job {run}/{producer}/{number}");
@@ -117,7 +119,8 @@ fn every_acknowledged_request_survives_a_kill() {
 #[test]
 fn reads_wait_for_messages_and_bad_requests_get_an_error() {
     let broker = Broker::start(&fresh_dir("example_protocol"));
-    let (mut reader, mut writer) = (broker.connect(), broker.connect());
+    let mut reader = broker.connect();
+    let mut writer = broker.connect();
     assert_eq!(reader.request("WAIT a 0 1"), ["OK 0"]);
     reader.send("WAIT a 0 600000").unwrap();
     assert_eq!(writer.request("APPEND b other"), ["OK 0"]);

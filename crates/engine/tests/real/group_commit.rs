@@ -14,8 +14,9 @@ fn concurrent_durable_appends_of_producers_on_a_shard_share_one_write() {
     let (done_sender, done_receiver) = std::sync::mpsc::channel();
     let start = move |shard: ShardContext| async move {
         for tag in 0..PRODUCERS {
-            let (context, done_sender, bytes) =
-                (shard.clone(), done_sender.clone(), tagged_batch(tag, 1, 50));
+            let context = shard.clone();
+            let done_sender = done_sender.clone();
+            let bytes = tagged_batch(tag, 1, 50);
             shard.spawn(async move {
                 for _ in 0..APPENDS_PER_PRODUCER {
                     context.append(PARTITION, bytes.clone(), Ack::Durable).await.expect("it fits");

@@ -134,7 +134,8 @@ fn consume_until_group_is_done(
     me: Member,
     progress: &SharedConsumerState,
 ) -> Vec<(u32, u64)> {
-    let (mut got, left) = (Vec::new(), || progress.unconsumed_messages.load(Ordering::SeqCst));
+    let mut got = Vec::new();
+    let left = || progress.unconsumed_messages.load(Ordering::SeqCst);
     while left() > 0 {
         let poll = || (consume_assigned_partitions_once(client, me, progress), left());
         got.extend(
@@ -160,7 +161,8 @@ fn each_message_goes_to_exactly_one_member() {
         };
         client.groups().join(member(0)).expect("there is room");
         let got: Vec<Vec<_>> = thread::scope(|scope| {
-            let (client, progress) = (&client, &progress);
+            let client = &client;
+            let progress = &progress;
             let members: Vec<_> = (0..members)
                 .map(member)
                 .map(|me| scope.spawn(move || consume_until_group_is_done(client, me, progress)))
@@ -220,7 +222,8 @@ fn requests_of_non_members_and_non_owners_are_refused_with_the_reason() {
     assert_eq!(groups.join(MEMBER_B).expect("there is room").partitions, [], "1 is under way");
     let leaving = GroupError::Leaving { member: MEMBER_A, partition: 1 };
     assert_poll_refused(poll_and_return_offsets(&client, MEMBER_A, 1), leaving);
-    let (member, partition) = (MEMBER_B, 1);
+    let member = MEMBER_B;
+    let partition = 1;
     assert_poll_refused(
         poll_and_return_offsets(&client, MEMBER_B, 1),
         GroupError::NotOwner { member, partition },
@@ -317,7 +320,8 @@ fn a_member_that_never_commits_loses_the_partition_after_the_timeout() {
         |owned| !owned.is_empty(),
     );
     assert!(begun.elapsed() >= timeout, "{:?}", begun.elapsed());
-    let (member, partition) = (MEMBER_A, 1);
+    let member = MEMBER_A;
+    let partition = 1;
     let late = client.store_offset_as(MEMBER_A, 1, 0, Ack::Durable).wait();
     assert_offset_request_refused(late, GroupError::NotOwner { member, partition });
     assert_eq!(poll_and_return_offsets(&client, MEMBER_B, 1).expect("it is B's"), [0]);
@@ -348,7 +352,8 @@ fn a_long_poll_is_refused_after_its_partition_is_reassigned() {
     // A has lost the partition, but its auto-committing poll has already advanced the group's
     // offset. That poll must still return its messages, because no other member will get them.
     assert_eq!(offsets(&stores.wait().expect("it is stored")), [0]);
-    let (member, partition) = (MEMBER_A, 1);
+    let member = MEMBER_A;
+    let partition = 1;
     assert_poll_refused(waits.wait(), GroupError::NotOwner { member, partition });
     assert_eq!(poll_and_return_offsets(&client, c, 1).expect("it is C's"), [0; 0]);
 
@@ -405,7 +410,8 @@ fn a_restart_clears_group_members_but_keeps_stored_offsets() {
 #[test]
 fn assignments_follow_added_and_removed_partitions_and_survive_a_purge() {
     let (engine, client) = open_with_group("groups_partitions", 2, 2);
-    let (groups, catalog) = (client.groups(), client.catalog());
+    let groups = client.groups();
+    let catalog = client.catalog();
     for member in [MEMBER_A, MEMBER_B] {
         groups.join(member).expect("there is room");
     }
@@ -442,7 +448,8 @@ fn assignments_follow_added_and_removed_partitions_and_survive_a_purge() {
 #[test]
 fn a_deleted_group_is_gone_with_its_members_and_offsets() {
     let (engine, client) = open_with_group("groups_deleted", 1, 1);
-    let (groups, catalog) = (client.groups(), client.catalog());
+    let groups = client.groups();
+    let catalog = client.catalog();
     append(&client, 0, 5);
     groups.join(MEMBER_A).expect("there is room");
     client.store_offset_as(MEMBER_A, 0, 1, Ack::Durable).wait().expect("it is A's");

@@ -26,7 +26,8 @@ fn requests_beyond_a_limit_wait_in_call_order_whichever_is_awaited_first() {
     let orders = engine.topic("shop", "orders").unwrap().with_ack(Ack::Appended);
     let blocked = block_shard(&engine, 0);
     let mut appends = Vec::from_iter((0..200).map(|_| orders.append("early")));
-    let (trim, bounds) = (orders.trim(150), orders.offsets());
+    let trim = orders.trim(150);
+    let bounds = orders.offsets();
     drop(blocked);
     appends.extend((0..2000).map(|_| orders.append("late")));
     for (offset, append) in appends.into_iter().enumerate().rev() {
@@ -40,7 +41,8 @@ fn requests_beyond_a_limit_wait_in_call_order_whichever_is_awaited_first() {
 #[test]
 fn a_reader_that_is_created_at_a_limit_starts_where_the_log_ended_then() {
     let engine = open_with_tiny_limits("handle_reader_start");
-    let (orders, blocked) = (engine.topic("shop", "orders").unwrap(), block_shard(&engine, 0));
+    let orders = engine.topic("shop", "orders").unwrap();
+    let blocked = block_shard(&engine, 0);
     let readers = Vec::from_iter((0..20).map(|_| orders.read_last(0).follow_for(Duration::ZERO)));
     let appended = orders.append("next");
     drop(blocked);
@@ -50,7 +52,8 @@ fn a_reader_that_is_created_at_a_limit_starts_where_the_log_ended_then() {
 
 #[test]
 fn requests_beyond_a_limit_complete_although_their_results_and_the_engine_are_dropped() {
-    let (dir, limits) = (fresh_dir("handle_dropped"), tiny_limits());
+    let dir = fresh_dir("handle_dropped");
+    let limits = tiny_limits();
     let engine = builder(&dir, 1).limits(limits).open().unwrap();
     let orders = engine.topic("shop", "orders").unwrap().with_ack(Ack::Appended);
     let blocked = block_shard(&engine, 0);
@@ -93,7 +96,8 @@ fn a_reader_of_several_partitions_times_out_even_if_all_of_its_polls_are_refused
 fn ten_thousand_idle_tails_leave_the_limits_of_their_client_unused() {
     let engine = builder(&fresh_dir("idle_tails"), 1).open().unwrap();
     let [idle, busy] = ["idle", "busy"].map(|name| engine.topic("shop", name).unwrap());
-    let (client, busy) = (engine.client(), busy.id().unwrap());
+    let client = engine.client();
+    let busy = busy.id().unwrap();
     let waiting = || client.totals().wait().unwrap().shards[0].polls_in_flight;
     let mut tails = Vec::new();
     while tails.len() < 10_000 {
@@ -116,12 +120,14 @@ fn ten_thousand_idle_tails_leave_the_limits_of_their_client_unused() {
 #[test]
 fn a_long_poll_from_the_end_delivers_the_next_append() {
     let engine = builder(&fresh_dir("long_poll_last"), 1).open().unwrap();
-    let (orders, client) = (engine.topic("shop", "orders").unwrap(), engine.client());
+    let orders = engine.topic("shop", "orders").unwrap();
+    let client = engine.client();
     append_numbers(&orders, 3);
     let poll = || client.poll(orders.id().unwrap(), Poll::last(0).max_wait(Duration::from_secs(3)));
     // The shard receives both requests at once.
     let blocked = block_shard(&engine, 0);
-    let (polled, appended) = (poll(), orders.append("at once"));
+    let polled = poll();
+    let appended = orders.append("at once");
     drop(blocked);
     assert_eq!(polled.wait().unwrap().first_offset(), Some(appended.wait().unwrap()));
 }
@@ -130,7 +136,8 @@ fn a_long_poll_from_the_end_delivers_the_next_append() {
 fn an_existing_topic_is_looked_up_while_the_catalog_is_full_of_other_changes() {
     let engine = builder(&fresh_dir("ensure_lookup"), 1).open().unwrap();
     let [orders, other] = ["orders", "other"].map(|name| engine.topic("shop", name).unwrap());
-    let (catalog, blocked) = (engine.client().catalog(), block_shard(&engine, 0));
+    let catalog = engine.client().catalog();
+    let blocked = block_shard(&engine, 0);
     // The deletion waits for the shard, and the other changes for the deletion.
     let deleted = other.delete();
     let queued = Vec::from_iter((0..300).map(|_| catalog.rename_stream("none", "none")));

@@ -57,14 +57,20 @@ fn no_request_overtakes_a_commit_that_waits_for_an_append() {
     let (engine, orders) = open_orders("order_after_commit");
     let worker = orders.consumer("worker").wait().unwrap();
     append_numbers(&orders, 2);
-    let (append, first, second) = (orders.append("x"), worker.commit(2), worker.commit(0));
-    let (position, reader, later) = (worker.position(), orders.read(..), orders.append("y"));
+    let append = orders.append("x");
+    let first = worker.commit(2);
+    let second = worker.commit(0);
+    let position = worker.position();
+    let reader = orders.read(..);
+    let later = orders.append("y");
     assert_eq!(position.wait().unwrap(), 1);
     assert_eq!(offsets(reader), [0, 1, 2]);
     assert_eq!([append, later].map(|it| it.wait().unwrap()), [2, 3]);
     [first, second].into_iter().for_each(|commit| commit.wait().unwrap());
 
-    let (append, commit, last) = (orders.append("x"), worker.commit(4), orders.append("y"));
+    let append = orders.append("x");
+    let commit = worker.commit(4);
+    let last = orders.append("y");
     engine.close_blocking().unwrap();
     commit.wait().unwrap();
     assert_eq!([append, last].map(|it| it.wait().unwrap()), [4, 5]);
@@ -86,7 +92,9 @@ fn no_append_succeeds_after_the_deletion_of_its_topic_was_requested_or_reported(
 #[test]
 fn appends_after_an_invalid_one_fail_until_its_thread_has_seen_that() {
     let (engine, orders) = open_orders("order_after_invalid");
-    let (first, invalid, later) = (orders.append("a"), append_nothing(&orders), orders.append("b"));
+    let first = orders.append("a");
+    let invalid = append_nothing(&orders);
+    let later = orders.append("b");
     let other_thread = std::thread::scope(|it| it.spawn(|| orders.append("c").wait()).join());
     assert_eq!((first.wait().unwrap(), other_thread.unwrap().unwrap()), (0, 1));
     invalid.wait().unwrap_err();
@@ -118,7 +126,9 @@ fn a_reader_that_is_overtaken_reports_where_to_resume() {
     let (engine, orders) = open_orders("order_overtaken");
     let append_large = || orders.append_all(vec![vec![7; 600_000]; 2]).wait().unwrap();
     (0..5).for_each(|_| _ = append_large());
-    let (mut begun, mut waiting, whole) = (orders.read(..), orders.read(3..6), orders.read(..));
+    let mut begun = orders.read(..);
+    let mut waiting = orders.read(3..6);
+    let whole = orders.read(..);
     let mut tail = engine.client().tail(orders.id().unwrap(), corelog::Poll::first()).into_iter();
     assert_eq!(begun.next().unwrap().unwrap().offset(), 0);
     assert_eq!(tail.next().unwrap().unwrap().offset(), 0);
@@ -141,7 +151,8 @@ fn a_reader_that_is_overtaken_reports_where_to_resume() {
 #[test]
 fn topic_with_raises_a_limit_and_refuses_any_other_difference() {
     let engine = builder(&fresh_dir("order_topic_with"), 1).open().unwrap();
-    let (catalog, hours) = (engine.client().catalog(), |n: u64| Some(Duration::from_hours(n)));
+    let catalog = engine.client().catalog();
+    let hours = |n: u64| Some(Duration::from_hours(n));
     let config = |mib: u64, age| TopicConfig {
         max_topic_size: Some(mib << 20),
         message_expiry: hours(age),

@@ -80,7 +80,8 @@ fn a_replay_does_not_revive_truncated_messages() {
 
 #[test]
 fn a_backup_that_links_to_the_segments_keeps_the_truncated_messages() {
-    let (dir, backup) = (fresh_dir("truncate_linked"), fresh_dir("truncate_linked_backup"));
+    let dir = fresh_dir("truncate_linked");
+    let backup = fresh_dir("truncate_linked_backup");
     let (engine, log) = open(builder(&dir, 1));
     for letters in [b"ab", b"cd", b"ef", b"gh"] {
         log.append_all(letters.map(|it| vec![it; 300_000])).wait().unwrap();
@@ -113,7 +114,8 @@ fn an_append_at_from_before_a_truncation_fails_until_its_writer_has_looked_again
     let (engine, log) = open(builder(&fresh_dir("truncate_fence"), 1));
     let stale = engine.topic("raft", "log").unwrap();
     stale.append_at(0, ["a", "b", "c"]).wait().unwrap();
-    let (truncated, appended) = (log.truncate(1), log.append_at(1, ["x", "y"]));
+    let truncated = log.truncate(1);
+    let appended = log.append_at(1, ["x", "y"]);
     for offset in [1, 3] {
         let error = stale.append_at(offset, ["d"]).wait().unwrap_err();
         let is_fenced = matches!(
@@ -134,7 +136,8 @@ fn a_refused_truncation_changes_nothing_and_fails_the_appends_after_it() {
     log.append_all(["a", "b", "c"]).wait().unwrap();
     log.trim(1).wait().unwrap();
     for offset in [0, 4] {
-        let (truncated, appended) = (log.truncate(offset), log.append("x"));
+        let truncated = log.truncate(offset);
+        let appended = log.append("x");
         let message = log_error(truncated);
         assert!(
             message.contains("raft/log") && message.contains("from 1 to the end, 3"),

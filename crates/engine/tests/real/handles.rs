@@ -44,7 +44,8 @@ fn appends_are_durable_unless_the_handle_has_another_level() {
     let _ = [assert_send::<Pending<u64>>, assert_send::<Reader>, assert_send::<ReaderStream>];
 
     let engine = builder(&fresh_dir("handle_appends"), 1).sync_interval(None).open().unwrap();
-    let (orders, client) = (engine.topic("shop", "orders").unwrap(), engine.client());
+    let orders = engine.topic("shop", "orders").unwrap();
+    let client = engine.client();
     let durable = || client.watermarks(orders.id().unwrap()).wait().unwrap().durable();
     assert_eq!(orders.append(b"a").wait().unwrap(), 0);
     assert_eq!(block_on(orders.append_all(["b", "c"])).unwrap(), 1..3);
@@ -120,8 +121,10 @@ fn a_following_reader_waits_and_only_an_endless_one_ends_with_the_engine() {
     append_numbers(&orders, 2);
     let mut patient = orders.read_last(0).follow_for(Duration::from_millis(1));
     assert!(patient.next().is_none());
-    let (ranged, endless) = (orders.read(3..5).follow(), orders.read_last(0).follow());
-    let (unfinished, unread) = (orders.read(6..9).follow(), orders.read(..));
+    let ranged = orders.read(3..5).follow();
+    let endless = orders.read_last(0).follow();
+    let unfinished = orders.read(6..9).follow();
+    let unread = orders.read(..);
     let ranged = thread::spawn(move || offsets(ranged));
     append_numbers(&orders, 4);
     assert_eq!(ranged.join().unwrap(), [3, 4]);
@@ -142,7 +145,8 @@ fn a_following_reader_waits_and_only_an_endless_one_ends_with_the_engine() {
 fn a_handle_never_reaches_a_later_topic_with_the_same_name_and_ids() {
     let (engine, old) = open_orders("handle_deleted");
     append_numbers(&old, 3);
-    let (consumer, reader) = (old.consumer("billing").wait().unwrap(), old.read(..));
+    let consumer = old.consumer("billing").wait().unwrap();
+    let reader = old.read(..);
     old.delete().wait().unwrap();
     let new = engine.topic("shop", "orders").unwrap();
     assert_eq!(new.id().unwrap(), old.id().unwrap());
@@ -222,7 +226,8 @@ fn a_topic_with_several_partitions_needs_a_selection() {
 
 #[test]
 fn consumers_whose_names_have_the_same_hash_keep_their_own_positions_across_a_restart() {
-    let (dir, names) = (fresh_dir("handle_consumers"), ["device-41588", "device-193075"]);
+    let dir = fresh_dir("handle_consumers");
+    let names = ["device-41588", "device-193075"];
     let [first, second] =
         names.map(|name| corelog::internal::format::checksum::xxh32(name.as_bytes()));
     assert_eq!(first, second);
@@ -253,7 +258,8 @@ fn a_consumers_reader_starts_at_the_position_when_it_was_created() {
     append_numbers(&orders, 4);
     let worker = orders.consumer("worker").wait().unwrap();
     let committed = worker.commit(1);
-    let (before_commit, before_deletion) = (worker.read(), worker.read());
+    let before_commit = worker.read();
+    let before_deletion = worker.read();
     committed.wait().unwrap();
     worker.commit(3).wait().unwrap();
     assert_eq!(offsets(before_commit), [2, 3]);

@@ -19,7 +19,8 @@ use crate::support::*;
 /// Returns a crash image with two shards and four partitions. Each partition has three batches that
 /// are only in a journal.
 fn crash_image_with_journaled_batches(name: &str) -> (PathBuf, AckedBatches) {
-    let (dir, mut ledger) = (fresh_dir(name).join("data"), AckedBatches::default());
+    let dir = fresh_dir(name).join("data");
+    let mut ledger = AckedBatches::default();
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 2), 4);
     ledger.append_and_record(&client, &first_partitions(4), 3, 100);
     assert_eq!(sum_journal_statistic(&client, |stats| stats.batches), 12);
@@ -44,7 +45,8 @@ fn assert_readable_without_journal(dir: &Path, acked_batches: &AckedBatches) {
 
 #[test]
 fn a_disabled_journal_adds_no_file_and_keeps_the_catalog_version() {
-    let (dir, mut ledger) = (fresh_dir("journal_off").join("data"), AckedBatches::default());
+    let dir = fresh_dir("journal_off").join("data");
+    let mut ledger = AckedBatches::default();
     let builder = builder(&dir, 2).journal_bytes(JOURNAL_BYTES).journal_above(0);
     let (engine, client) = open_with_partitions(builder, 3);
     assert!(partition_dir(&dir, nth_partition(2)).join("manifest").exists());
@@ -60,7 +62,8 @@ fn a_disabled_journal_adds_no_file_and_keeps_the_catalog_version() {
 
 #[test]
 fn toggling_the_journal_after_a_clean_close_loses_nothing() {
-    let (dir, mut ledger) = (fresh_dir("journal_toggle").join("data"), AckedBatches::default());
+    let dir = fresh_dir("journal_toggle").join("data");
+    let mut ledger = AckedBatches::default();
     let (engine, client) = open_with_partitions(builder(&dir, 2), 4);
     ledger.append_and_record(&client, &first_partitions(4), 2, 100);
     engine.close_blocking().unwrap();
@@ -115,7 +118,8 @@ fn by_default_a_small_journal_exists_only_from_a_steady_load_until_a_clean_close
 
 #[test]
 fn enabling_the_journal_after_a_crash_loses_nothing() {
-    let (dir, mut ledger) = (fresh_dir("journal_enable").join("data"), AckedBatches::default());
+    let dir = fresh_dir("journal_enable").join("data");
+    let mut ledger = AckedBatches::default();
     let (_engine, client) = open_with_partitions(builder(&dir, 2), 4);
     ledger.append_and_record(&client, &first_partitions(4), 2, 100);
     let dir = copy_as_crash_image(&client, &dir, "plain");
@@ -163,7 +167,8 @@ fn replay_survives_changes_of_the_shard_count_and_journal_size() {
 
 #[test]
 fn a_journal_that_wraps_several_times_loses_nothing_and_drains_on_close() {
-    let (dir, mut ledger) = (fresh_dir("journal_laps").join("data"), AckedBatches::default());
+    let dir = fresh_dir("journal_laps").join("data");
+    let mut ledger = AckedBatches::default();
     let (engine, client) =
         open_with_partitions(journaled_builder(&dir, 1).journal_bytes(256 << 10), 16);
     while sum_journal_statistic(&client, |stats| stats.bytes_written / stats.capacity_bytes) < 5 {
@@ -198,8 +203,8 @@ fn assert_read_only(client: &Client, ids: &[PartitionId]) {
 
 #[test]
 fn a_missing_journal_makes_its_partitions_read_only_until_the_loss_is_accepted() {
-    let ((dir, mut ledger), (victims, others)) =
-        (crash_image_with_journaled_batches("journal_missing"), partitions_by_shard());
+    let (dir, mut ledger) = crash_image_with_journaled_batches("journal_missing");
+    let (victims, others) = partitions_by_shard();
     fs::remove_file(dir.join("journal/0.journal")).unwrap();
     ledger.0.retain(|id, _| others.contains(id));
     for (shards, is_on) in [(2, true), (3, true), (1, false)] {
@@ -222,8 +227,8 @@ fn a_missing_journal_makes_its_partitions_read_only_until_the_loss_is_accepted()
 
 #[test]
 fn with_accept_journal_loss_set_partitions_stay_writable_if_a_journal_is_missing() {
-    let ((dir, mut ledger), (_, others)) =
-        (crash_image_with_journaled_batches("journal_accepted"), partitions_by_shard());
+    let (dir, mut ledger) = crash_image_with_journaled_batches("journal_accepted");
+    let (_, others) = partitions_by_shard();
     fs::remove_file(dir.join("journal/0.journal")).unwrap();
     ledger.0.retain(|id, _| others.contains(id));
     let (_engine, client) = open_engine(journaled_builder(&dir, 2).accept_journal_loss(true));
@@ -344,8 +349,8 @@ fn a_lost_journal_that_reappears_is_not_replayed_into_a_sealed_or_trimmed_segmen
 #[test]
 fn the_older_of_two_journals_for_one_partition_is_quarantined() {
     for (old, current) in [("0.journal", "1.journal"), ("1.journal", "0.journal")] {
-        let ((dir, _), mut ledger) =
-            (crash_image_without_journals(&format!("journal_two_{old}")), AckedBatches::default());
+        let (dir, _) = crash_image_without_journals(&format!("journal_two_{old}"));
+        let mut ledger = AckedBatches::default();
         let (_engine, client) = open_engine(journaled_builder(&dir, 1).accept_journal_loss(true));
         ledger.append_and_record(&client, &first_partitions(4), 1, 100);
         let dir = copy_as_crash_image(&client, &dir, "crashed-again");
@@ -360,10 +365,12 @@ fn the_older_of_two_journals_for_one_partition_is_quarantined() {
 
 #[test]
 fn a_damaged_journal_batch_is_reported_as_corrupt_and_the_journal_is_quarantined() {
-    let ((dir, mut ledger), victim) =
-        (crash_image_with_journaled_batches("journal_rot"), partitions_by_shard().0[0]);
-    let (path, sent) = (dir.join("journal/0.journal"), ledger.0.remove(&victim).unwrap());
-    let (mut bytes, frames) = (fs::read(&path).unwrap(), &sent[1].bytes[BATCH_HEADER_LEN..]);
+    let (dir, mut ledger) = crash_image_with_journaled_batches("journal_rot");
+    let victim = partitions_by_shard().0[0];
+    let path = dir.join("journal/0.journal");
+    let sent = ledger.0.remove(&victim).unwrap();
+    let mut bytes = fs::read(&path).unwrap();
+    let frames = &sent[1].bytes[BATCH_HEADER_LEN..];
     let at = bytes.windows(frames.len()).position(|found| found == frames).unwrap();
     bytes[at + frames.len() - 1] ^= 1;
     fs::write(&path, &bytes).unwrap();
@@ -391,7 +398,8 @@ fn a_catalog_older_than_the_journal_is_refused_until_it_is_rebuilt() {
         open_with_partitions(journaled_builder(&dir, 1), 1).0.close_blocking().unwrap();
         let old = fs::read(dir.join("catalog.redb")).unwrap();
         let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 1);
-        let (mut ledger, newer) = (AckedBatches::default(), PartitionId::new(0, 1, 0));
+        let mut ledger = AckedBatches::default();
+        let newer = PartitionId::new(0, 1, 0);
         ledger.append_and_record(&client, &[PARTITION, newer], 2, 100);
         if is_deleted {
             client.catalog().delete_topic(0, 1).wait().unwrap();
@@ -455,7 +463,8 @@ fn a_rebuild_of_the_catalog_does_not_hide_a_lost_journal() {
 
 #[test]
 fn a_backup_holds_journaled_batches_and_opens_without_a_journal() {
-    let (dir, mut ledger) = (fresh_dir("journal_backup").join("data"), AckedBatches::default());
+    let dir = fresh_dir("journal_backup").join("data");
+    let mut ledger = AckedBatches::default();
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 2), 5);
     ledger.append_and_record(&client, &first_partitions(4), 3, 100);
     assert_eq!(sum_journal_statistic(&client, |stats| stats.backlog_partitions as u64), 4);
@@ -471,10 +480,12 @@ fn a_backup_holds_journaled_batches_and_opens_without_a_journal() {
 
 #[test]
 fn purged_and_deleted_backlogs_are_released_and_never_replayed() {
-    let (dir, mut ledger) = (fresh_dir("journal_purge").join("data"), AckedBatches::default());
+    let dir = fresh_dir("journal_purge").join("data");
+    let mut ledger = AckedBatches::default();
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 2);
     (0..2).for_each(|_| create_topic(&client, TopicConfig::default()));
-    let (deleted, kept) = (PartitionId::new(0, 1, 0), PartitionId::new(0, 2, 0));
+    let deleted = PartitionId::new(0, 1, 0);
+    let kept = PartitionId::new(0, 2, 0);
     // `kept` is appended to first and is not drained, so the journal cannot free the later records
     // of the partitions that are purged and deleted below.
     ledger.append_and_record(&client, &[kept, nth_partition(0), nth_partition(1), deleted], 3, 100);

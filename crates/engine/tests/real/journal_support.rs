@@ -61,7 +61,8 @@ impl AckedBatches {
                 (*id, client.append(*id, bytes.clone(), Ack::Durable), bytes)
             };
             for (id, call, bytes) in ids.iter().map(send).collect::<Vec<_>>() {
-                let (appended, sent) = (call.wait().unwrap(), self.0.entry(id).or_default());
+                let appended = call.wait().unwrap();
+                let sent = self.0.entry(id).or_default();
                 assert_eq!(appended.base_offset, sent.len() as u64, "{id}");
                 sent.push(SentBatch { bytes, acknowledgement: appended });
             }

@@ -30,7 +30,8 @@ fn message_counts(client: &Client, scope: Scope) -> Vec<u64> {
 
 #[test]
 fn unused_partitions_have_statistics_but_no_directory() {
-    let (dir, mut ledger) = (fresh_dir("lazy_figures").join("data"), AckedBatches::default());
+    let dir = fresh_dir("lazy_figures").join("data");
+    let mut ledger = AckedBatches::default();
     let (engine, client) = open_with_partitions(journaled_builder(&dir, 2), 4);
     ledger.append_and_record(&client, &[nth_partition(2)], 3, 100);
     let check = |client: &Client| {
@@ -157,7 +158,8 @@ fn appends_to_unused_partitions_survive_an_immediate_close() {
 
 #[test]
 fn a_lost_directory_is_distinguished_from_one_that_was_never_created() {
-    let (dir, mut ledger) = (fresh_dir("lazy_lost").join("data"), AckedBatches::default());
+    let dir = fresh_dir("lazy_lost").join("data");
+    let mut ledger = AckedBatches::default();
     let (engine, client) = open_with_partitions(journaled_builder(&dir, 1), 2);
     ledger.append_and_record(&client, &[PARTITION], 1, 70_000);
     let crashed = copy_as_crash_image(&client, &dir, "crashed");
@@ -179,7 +181,8 @@ fn a_lost_directory_is_distinguished_from_one_that_was_never_created() {
 
 #[test]
 fn a_failed_directory_creation_is_retried_by_the_next_request() {
-    let (dir, mut ledger) = (fresh_dir("lazy_retry").join("data"), AckedBatches::default());
+    let dir = fresh_dir("lazy_retry").join("data");
+    let mut ledger = AckedBatches::default();
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 1);
     fs::write(dir.join("streams"), "in the way").unwrap();
     let refused = client.append(PARTITION, tagged_batch(0, 1, 100), Ack::Durable).wait();
@@ -192,7 +195,8 @@ fn a_failed_directory_creation_is_retried_by_the_next_request() {
 
 #[test]
 fn a_catalog_is_rebuilt_although_most_partitions_were_never_used() {
-    let (dir, mut ledger) = (fresh_dir("lazy_sparse").join("data"), AckedBatches::default());
+    let dir = fresh_dir("lazy_sparse").join("data");
+    let mut ledger = AckedBatches::default();
     let (engine, client) = open_with_partitions(journaled_builder(&dir, 1), 1000);
     client.catalog().add_partitions(0, 0, 5).wait().unwrap();
     ledger.append_and_record(&client, &[nth_partition(1004)], 1, 100);
@@ -204,7 +208,8 @@ fn a_catalog_is_rebuilt_although_most_partitions_were_never_used() {
 
 #[test]
 fn unused_partitions_can_be_purged_removed_and_deleted() {
-    let (dir, mut ledger) = (fresh_dir("lazy_purge").join("data"), AckedBatches::default());
+    let dir = fresh_dir("lazy_purge").join("data");
+    let mut ledger = AckedBatches::default();
     let (engine, client) = open_with_partitions(journaled_builder(&dir, 2), 4);
     let catalog = client.catalog();
     ledger.append_and_record(&client, &[nth_partition(1)], 2, 100);
@@ -226,7 +231,8 @@ fn unused_partitions_can_be_purged_removed_and_deleted() {
     );
 
     // A first request that races with the deletion may succeed or fail, but it leaves no directory.
-    let (deleted, racing) = (catalog.delete_topic(0, 0), client.poll(PARTITION, Poll::first()));
+    let deleted = catalog.delete_topic(0, 0);
+    let racing = client.poll(PARTITION, Poll::first());
     deleted.wait().unwrap();
     let polled = racing.wait().map(|records| records.messages());
     assert!(matches!(polled, Ok(0) | Err(PollError::UnknownPartition(_))), "{polled:?}");
@@ -240,7 +246,8 @@ fn unused_partitions_can_be_purged_removed_and_deleted() {
 
 /// Returns a crash image of eight partitions with two batches each.
 fn crash_image_with_batches(name: &str, is_journaled: bool) -> (PathBuf, AckedBatches) {
-    let (dir, mut ledger) = (fresh_dir(name).join("data"), AckedBatches::default());
+    let dir = fresh_dir(name).join("data");
+    let mut ledger = AckedBatches::default();
     let (_engine, client) =
         open_with_partitions(journaled_builder(&dir, 2).journal(is_journaled), 8);
     ledger.append_and_record(&client, &first_partitions(8), 2, 100);
@@ -278,7 +285,8 @@ fn open_lazily_opens_partitions_in_the_background_and_then_starts_the_journal() 
 
 #[test]
 fn the_journal_starts_even_if_requests_open_all_partitions_first() {
-    let (dir, mut ledger) = (fresh_dir("lazily_overtaken").join("data"), AckedBatches::default());
+    let dir = fresh_dir("lazily_overtaken").join("data");
+    let mut ledger = AckedBatches::default();
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 140);
     ledger.append_and_record(&client, &first_partitions(140), 1, 100);
     let (_engine, client) = open_engine(

@@ -58,9 +58,11 @@ fn each_restart_leaks_at_most_one_descriptor_per_shard_and_little_memory() {
         }
     };
     (0..10).for_each(run_engine);
-    let (open, memory) = (open_descriptor_count(), resident_kib());
+    let open = open_descriptor_count();
+    let memory = resident_kib();
     (10..10 + RESTARTS as u64).for_each(run_engine);
-    let (open, memory) = (open_descriptor_count() - open, resident_kib().saturating_sub(memory));
+    let open = open_descriptor_count() - open;
+    let memory = resident_kib().saturating_sub(memory);
     println!("{open} descriptors and {memory} KiB in {RESTARTS} lives");
     let of_each = usize::from(chosen::runtime_under_test() == Runtime::Glommio);
     assert!(open <= of_each * SHARDS * RESTARTS + 20, "{open} descriptors");

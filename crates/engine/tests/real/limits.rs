@@ -68,7 +68,8 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
         created.expect("idle partitions release their descriptors");
     }
     // Take every descriptor that the engine releases, until it has none left to release.
-    let (mut taken, mut topics) = (Vec::new(), 0);
+    let mut taken = Vec::new();
+    let mut topics = 0;
     let error = loop {
         taken.extend(std::iter::from_fn(|| fs::File::open("/dev/null").ok()));
         match client.catalog().create_topic(0, &format!("more {topics}"), config()).wait() {

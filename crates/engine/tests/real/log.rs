@@ -40,7 +40,8 @@ fn assert_poll_strategies(client: &Client, sent: &[SentBatch]) {
     assert_eq!(first_polled_offset(client, Poll::offset(end)), None);
     assert_eq!(first_polled_offset(client, Poll::offset(u64::MAX)), None);
     for (this, next) in sent.iter().zip(sent.iter().skip(1)) {
-        let (this, next) = (this.acknowledgement, next.acknowledgement);
+        let this = this.acknowledgement;
+        let next = next.acknowledgement;
         assert!(this.base_timestamp < next.base_timestamp, "time strictly increases");
         let at = first_polled_offset(client, Poll::timestamp(this.base_timestamp));
         assert_eq!(at, Some(this.base_offset), "the batch of exactly that time");
@@ -57,10 +58,10 @@ fn assert_poll_strategies(client: &Client, sent: &[SentBatch]) {
     assert_eq!(records.messages(), 2);
     assert_eq!(records.next_offset(), whole.acknowledgement.base_offset + 4);
     let sliced = &verified_batches(&records)[0];
-    let (sliced, whole) = (
-        UnverifiedBatch::new(sliced).and_then(UnverifiedBatch::verify).expect("it is whole"),
-        UnverifiedBatch::new(&whole.bytes).and_then(UnverifiedBatch::verify).expect("it was sent"),
-    );
+    let sliced =
+        UnverifiedBatch::new(sliced).and_then(UnverifiedBatch::verify).expect("it is whole");
+    let whole =
+        UnverifiedBatch::new(&whole.bytes).and_then(UnverifiedBatch::verify).expect("it was sent");
     let frames: Vec<_> = whole.frames().skip(2).take(2).map(|frame| frame.bytes()).collect();
     assert_eq!(sliced.frames().map(|frame| frame.bytes()).collect::<Vec<_>>(), frames);
 }
@@ -105,18 +106,20 @@ fn segment_and_index_files_have_iggys_format_after_a_clean_close() {
     let dir = partition_dir(&dir, PARTITION);
     let logs = file_names(&dir, ".log");
     assert!(logs.len() >= 3, "{logs:?}");
-    let (mut number, mut entries) = (0, 0);
+    let mut number = 0;
+    let mut entries = 0;
     for log in &logs {
         let first = sent[number].acknowledgement.base_offset;
         assert_eq!(*log, segment_file_name(first));
         let bytes = std::fs::read(dir.join(log)).expect("it can be read");
-        let (mut rest, mut starts) = (&bytes[..], Vec::new());
+        let mut rest = &bytes[..];
+        let mut starts = Vec::new();
         while !rest.is_empty() {
             let position = (bytes.len() - rest.len()) as u64;
             let (batch, remainder) = UnverifiedBatch::split_first(rest).expect("batches only");
             let batch = batch.verify().expect("whole batches only");
-            let (base_offset, base_timestamp) =
-                (batch.header().base_offset, batch.header().base_timestamp);
+            let base_offset = batch.header().base_offset;
+            let base_timestamp = batch.header().base_timestamp;
             assert_eq!(base_offset, sent[number].acknowledgement.base_offset);
             starts.push(IndexEntry { base_offset, base_timestamp, position });
             (rest, number) = (remainder, number + 1);

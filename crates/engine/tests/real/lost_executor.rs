@@ -54,7 +54,8 @@ fn first_byte_of_each_payload(records: &Records) -> Vec<u8> {
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("the target is writable");
     for entry in fs::read_dir(from).expect("it is there").flatten() {
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         match entry.file_type().expect("it is known").is_dir() {
             true => copy_dir(&from, &to),
             false => drop(fs::copy(&from, &to).expect("it can be read")),

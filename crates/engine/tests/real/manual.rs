@@ -111,8 +111,8 @@ mod resume_example {
 #[test]
 fn every_rust_code_block_in_the_docs_has_a_compiled_copy_in_this_file() {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let (root, compiled) =
-        (Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), words(include_str!("manual.rs")));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let compiled = words(include_str!("manual.rs"));
     let pages = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
     let mut blocks = 0;
     for page in pages

@@ -20,7 +20,8 @@ use crate::support::{
 fn numbered_batch(numbers: std::ops::Range<u8>, len: usize) -> Vec<u8> {
     let mut batch = BatchBuilder::new();
     for n in numbers {
-        let (payload, headers) = (vec![n; len], [("n", HeaderValue::Uint8(n))]);
+        let payload = vec![n; len];
+        let headers = [("n", HeaderValue::Uint8(n))];
         let message = Message::new(&payload).id(100 + u128::from(n)).headers(&headers);
         batch.push(message.origin_timestamp(5_000 - u64::from(n))).unwrap();
     }

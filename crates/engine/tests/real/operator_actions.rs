@@ -35,7 +35,8 @@ fn create_filled_topic(client: &Client, name: &str, batches: u64) -> PartitionId
 /// Opens `dir`, and returns `stream/topic=batches` for every topic.
 fn topic_summaries(dir: &Path) -> Vec<String> {
     let engine = open_two_shards(dir);
-    let (client, mut all) = (engine.client(), Vec::new());
+    let client = engine.client();
+    let mut all = Vec::new();
     for stream in client.catalog().streams() {
         for topic in client.catalog().topics(stream.id).unwrap() {
             let batches =
@@ -130,7 +131,8 @@ fn a_lost_or_damaged_catalog_is_rebuilt() {
 
 #[test]
 fn an_iggy_data_directory_is_refused_until_a_catalog_is_built_for_it() {
-    let (dir, id) = (fresh_dir("iggy_directory"), PartitionId::new(2, 5, 0));
+    let dir = fresh_dir("iggy_directory");
+    let id = PartitionId::new(2, 5, 0);
     let log = "00000000000000000000.log";
     let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../format/tests/vectors");
     let written = fs::read(vectors.join("iggy-0.11/partition-0").join(log)).unwrap();
@@ -154,7 +156,8 @@ fn an_iggy_data_directory_is_refused_until_a_catalog_is_built_for_it() {
 fn a_moved_directory_is_reported_and_works_through_a_symlink() {
     let dir = fresh_dir("moved").join("data");
     create_filled_topic(&open_two_shards(&dir).client(), "t", 2);
-    let (partition, elsewhere) = (partition_dir(&dir, PARTITION), dir.with_file_name("elsewhere"));
+    let partition = partition_dir(&dir, PARTITION);
+    let elsewhere = dir.with_file_name("elsewhere");
     for level in partition.ancestors().take(6) {
         fs::rename(level, &elsewhere).unwrap();
         let error =
@@ -196,7 +199,8 @@ fn the_backup_of_a_deleted_topic_can_be_restored() {
 #[test]
 fn a_directory_copy_cannot_delete_a_symlinked_partition_that_the_original_uses() {
     let dir = fresh_dir("shared_link").join("data");
-    let (other, elsewhere) = (dir.with_file_name("copy"), dir.with_file_name("elsewhere"));
+    let other = dir.with_file_name("copy");
+    let elsewhere = dir.with_file_name("elsewhere");
     create_filled_topic(&open_two_shards(&dir).client(), "t", 2);
     fs::rename(partition_dir(&dir, PARTITION), &elsewhere).unwrap();
     symlink(&elsewhere, partition_dir(&dir, PARTITION)).unwrap();
@@ -237,7 +241,8 @@ fn a_deletion_in_a_directory_copy_keeps_the_symlinked_data_of_the_original() {
     // link, from the partition's (level 0) up to the stream's (level 4).
     for level in 0..5 {
         let dir = fresh_dir(&format!("stopped_original_{level}")).join("data");
-        let (other, elsewhere) = (dir.with_file_name("copy"), dir.with_file_name("elsewhere"));
+        let other = dir.with_file_name("copy");
+        let elsewhere = dir.with_file_name("elsewhere");
         create_filled_topic(&open_two_shards(&dir).client(), "t", 2);
         let link = partition_dir(&dir, PARTITION).ancestors().nth(level).unwrap().to_owned();
         fs::rename(&link, &elsewhere).unwrap();
@@ -253,7 +258,8 @@ fn a_deletion_in_a_directory_copy_keeps_the_symlinked_data_of_the_original() {
 #[test]
 fn purging_a_symlinked_topic_keeps_the_old_log_under_another_name() {
     let dir = fresh_dir("linked_topic").join("data");
-    let (topic, elsewhere) = (dir.join("streams/0/topics/0"), dir.with_file_name("elsewhere"));
+    let topic = dir.join("streams/0/topics/0");
+    let elsewhere = dir.with_file_name("elsewhere");
     create_filled_topic(&open_two_shards(&dir).client(), "t", 2);
     fs::rename(&topic, &elsewhere).unwrap();
     symlink(&elsewhere, &topic).unwrap();
@@ -269,7 +275,8 @@ fn purging_a_symlinked_topic_keeps_the_old_log_under_another_name() {
 #[test]
 fn a_catalog_rebuild_resets_the_name_of_a_stream_that_holds_another_streams_topic() {
     let dir = fresh_dir("restored_into_another_stream").join("data");
-    let (topic, backup) = (dir.join("streams/0/topics/1"), dir.with_file_name("backup"));
+    let topic = dir.join("streams/0/topics/1");
+    let backup = dir.with_file_name("backup");
     create_filled_topic(&open_two_shards(&dir).client(), "a", 1);
     create_filled_topic(&open_two_shards(&dir).client(), "b", 2);
     copy_dir(&topic, &backup);
@@ -294,8 +301,8 @@ fn a_catalog_rebuild_distinguishes_a_copied_directory_from_a_moved_one() {
 #[test]
 fn an_emptied_directory_is_not_served_until_the_loss_is_accepted() {
     let dir = fresh_dir("emptied_partition");
-    let (partition, marker) =
-        (partition_dir(&dir, PARTITION), partition_dir(&dir, PARTITION).join("accept-loss"));
+    let partition = partition_dir(&dir, PARTITION);
+    let marker = partition_dir(&dir, PARTITION).join("accept-loss");
     let empty = || fs::remove_dir_all(&partition).and_then(|()| fs::create_dir(&partition));
     create_filled_topic(&open_two_shards(&dir).client(), "t", 2);
     empty().unwrap();
@@ -318,7 +325,8 @@ fn an_emptied_directory_is_not_served_until_the_loss_is_accepted() {
 #[test]
 fn startup_completes_an_interrupted_topic_creation_that_left_an_empty_directory() {
     let dir = fresh_dir("interrupted_creation");
-    let (engine, partition) = (open_two_shards(&dir), partition_dir(&dir, PARTITION));
+    let engine = open_two_shards(&dir);
+    let partition = partition_dir(&dir, PARTITION);
     let catalog = engine.client().catalog();
     catalog.create_stream("s").wait().unwrap();
     // The catalog commits the topic, but its directory cannot be created.

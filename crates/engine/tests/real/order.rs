@@ -128,9 +128,11 @@ fn readers_see_no_gap_while_producers_append() {
             })
             .collect();
         for start in [Poll::first(), Poll::offset(0).max_bytes(30_000)] {
-            let (client, done) = (client.clone(), &done);
+            let client = client.clone();
+            let done = &done;
             scope.spawn(move || {
-                let (mut next, mut tags) = (0, [0, 0]);
+                let mut next = 0;
+                let mut tags = [0, 0];
                 loop {
                     let last_round = done.load(Ordering::Acquire);
                     let poll =
@@ -148,7 +150,8 @@ fn readers_see_no_gap_while_producers_append() {
                         let batch = batch.expect("a header");
                         let batch = batch.verify().expect("whole");
                         let id = batch.frames().next().expect("a frame").id() >> 32;
-                        let (producer, tag) = ((id >> 32) as usize, id as u32);
+                        let producer = (id >> 32) as usize;
+                        let tag = id as u32;
                         assert_eq!(tag, tags[producer], "producer {producer}'s batches in order");
                         tags[producer] += 1;
                     }

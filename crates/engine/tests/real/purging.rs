@@ -87,10 +87,14 @@ fn poll_and_verify_until_stopped(
 fn polls_never_return_batches_from_before_a_purge() {
     let dir = fresh_dir("emptying_meanwhile");
     let (engine, client) = open_with_topic(&dir, 2, small_segments_config());
-    let (round, end) = (AtomicU64::new(1), AtomicBool::new(false));
+    let round = AtomicU64::new(1);
+    let end = AtomicBool::new(false);
     let served = [0; 3].map(AtomicU64::new);
     thread::scope(|scope| {
-        let (round, end, client, served) = (&round, &end, &client, &served);
+        let round = &round;
+        let end = &end;
+        let client = &client;
+        let served = &served;
         let producer = scope.spawn(move || append_until_stopped(client, round, end));
         for (wait, served) in [0, 0, 3_600].map(Duration::from_secs).into_iter().zip(served) {
             scope.spawn(move || poll_and_verify_until_stopped(client, round, end, wait, served));

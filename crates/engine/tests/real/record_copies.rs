@@ -21,7 +21,9 @@ fn concatenated_bytes(records: &Records) -> Vec<u8> {
 
 /// Returns the length, message count and offsets of `records`.
 fn byte_len_message_count_and_offsets(records: &Records) -> (usize, u32, Option<u64>, u64, u64) {
-    let (first, next, end) = (records.first_offset(), records.next_offset(), records.end_offset());
+    let first = records.first_offset();
+    let next = records.next_offset();
+    let end = records.end_offset();
     (records.len(), records.messages(), first, next, end)
 }
 
@@ -45,7 +47,8 @@ fn assert_copy_releases_leases(client: &Client, sent: &[u8]) -> Records {
     assert!(concatenated_bytes(&owned) == concatenated_bytes(&records), "the bytes are the same");
     assert!(concatenated_bytes(&owned) == sent, "and are those of the log");
     let address_range = |records: &Records| records.slices()[0].as_ptr_range();
-    let (theirs, ours) = (address_range(&records), address_range(&owned));
+    let theirs = address_range(&records);
+    let ours = address_range(&owned);
     assert!(theirs.end <= ours.start || ours.end <= theirs.start, "memory of its own");
     drop(records);
     assert_eq!(
@@ -68,7 +71,8 @@ fn copying_records_releases_their_leases_and_keeps_the_bytes() {
             .expect("it fits");
     }
     let records = client.poll(PARTITION, Poll::first()).wait().expect("nothing is damaged");
-    let (sent, stored) = (concatenated_bytes(&records), verified_batches(&records));
+    let sent = concatenated_bytes(&records);
+    let stored = verified_batches(&records);
     assert_eq!((stored.len(), stored.concat() == sent), (20, true));
     drop(records);
     let of_memory = assert_copy_releases_leases(&client, &sent);

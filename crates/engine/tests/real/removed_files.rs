@@ -48,14 +48,16 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     let files = file_names(&partition_dir(&dir, PARTITION), ".log");
     assert!(files.len() >= 5);
     let first_of = |file: &str| file[..20].parse::<u64>().expect("twenty digits");
-    let (gone, resume_at) = (first_of(&files[1]), first_of(&files[2]));
+    let gone = first_of(&files[1]);
+    let resume_at = first_of(&files[2]);
     for ending in ["log", "index"] {
         let file = partition_dir(&dir, PARTITION).join(&files[1]).with_extension(ending);
         fs::remove_file(file).expect("it is there");
     }
 
     let poll = |offset| client.poll(PARTITION, Poll::offset(offset).max_bytes(1)).wait();
-    let (mut served, mut refused) = (0, 0);
+    let mut served = 0;
+    let mut refused = 0;
     for offset in (0..100).rev().chain(0..100) {
         match poll(offset) {
             Ok(records) => {
@@ -198,8 +200,8 @@ fn assert_files_removed_error<T>(result: Result<T, impl ToString>) {
 
 /// Replaces a file with a copy, which may get the same inode number if the file is closed.
 fn replace_with_copy(path: &Path) {
-    let (bytes, created) =
-        (fs::read(path).unwrap(), || path.metadata().unwrap().created().unwrap());
+    let bytes = fs::read(path).unwrap();
+    let created = || path.metadata().unwrap().created().unwrap();
     let original = created();
     let replace = || {
         fs::remove_file(path).and_then(|()| fs::write(path, &bytes)).map(|()| created()).unwrap()
@@ -273,7 +275,8 @@ fn an_idle_partition_does_not_append_to_a_replaced_segment() {
 
 #[test]
 fn journaled_batches_reach_their_segments_even_if_the_journal_file_is_removed() {
-    let (dir, mut ledger) = (fresh_dir("journal_removed").join("data"), AckedBatches::default());
+    let dir = fresh_dir("journal_removed").join("data");
+    let mut ledger = AckedBatches::default();
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 2);
     ledger.append_and_record(&client, &first_partitions(2), 3, 100);
     fs::remove_file(dir.join("journal/0.journal")).unwrap();
@@ -300,7 +303,8 @@ fn reopening_a_partition_does_not_replace_a_removed_log_with_an_empty_one() {
     else {
         return;
     };
-    let (data, away) = (dir.join("data"), dir.join("away"));
+    let data = dir.join("data");
+    let away = dir.join("away");
     let (_engine, client) = open_with_topic(&data, 1, TopicConfig::default());
     let sent = [append_tagged_batch(&client, PARTITION, 0)];
     // Poison the partition with a write beyond `RLIMIT_FSIZE`. That limit applies to the whole

@@ -134,7 +134,8 @@ fn scrubs_and_loss_scans_report_no_damage_for_a_topic_deleted_or_purged_meanwhil
         client.append(PARTITION, tagged_batch(0, 1, 300_000), Ack::Durable).wait().unwrap();
         let path = partition_dir(&dir, PARTITION).join(segment_file_name(0));
         File::options().write(true).open(path).unwrap().write_all_at(b"damage", 1_000).unwrap();
-        let ((reads, read), catalog) = (mpsc::channel(), client.catalog());
+        let (reads, read) = mpsc::channel();
+        let catalog = client.catalog();
         let before = catalog.export();
         let source = BlockingRepairSource {
             read_started: reads,

@@ -45,7 +45,8 @@ pub(crate) fn segment_files(dir: &Path) -> Vec<(String, Vec<u8>)> {
 
 #[test]
 fn the_mirror_example_writes_identical_segment_files_and_repeats_the_sources_trims() {
-    let (source, copy) = (fresh_dir("mirror_source"), fresh_dir("mirror_copy"));
+    let source = fresh_dir("mirror_source");
+    let copy = fresh_dir("mirror_copy");
     assert_eq!(mirror::run_example(&source, &copy).unwrap(), 100);
     assert_eq!(segment_files(&copy).len(), 2);
     assert!(segment_files(&source) == segment_files(&copy));
@@ -67,7 +68,8 @@ fn requests_keep_their_order_across_a_truncation() {
     log.set_visible(2).wait().unwrap();
     let tailing = client.poll(PARTITION, Poll::offset(2).max_wait(Duration::from_secs(60)));
     let before = log.append_stamped(leader_batch_at(0, 6), Ack::Durable);
-    let (refused, truncated) = (log.truncate_to(1), log.truncate_to(2));
+    let refused = log.truncate_to(1);
+    let truncated = log.truncate_to(2);
     let after = log.append_stamped(leader_batch_at(1, 2), Ack::Durable);
     let shown = log.set_visible(3);
     assert_eq!(before.wait().unwrap().base_offset, 6);

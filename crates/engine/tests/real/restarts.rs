@@ -199,7 +199,8 @@ fn the_engine_opens_and_serves_intact_data_despite_damaged_partitions() {
 #[test]
 fn a_directory_of_an_earlier_incarnation_is_neither_served_nor_changed() {
     let dir = fresh_dir("other_incarnation");
-    let (streams, earlier) = (dir.join("streams"), dir.join("earlier"));
+    let streams = dir.join("streams");
+    let earlier = dir.join("earlier");
     for round in 1..=2 {
         let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
         append_tagged_batch(&client, round);
@@ -260,7 +261,8 @@ fn a_missing_catalog_is_reported_and_not_recreated() {
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     append_tagged_batch(&client, 1);
     engine.close_blocking().expect("nothing is wrong");
-    let (catalog, copy) = (dir.join("catalog.redb"), dir.join("copy"));
+    let catalog = dir.join("catalog.redb");
+    let copy = dir.join("copy");
     fs::rename(&catalog, &copy).expect("it is closed");
     let error = builder(&dir, 1).open().map(drop).expect_err("its catalog is missing").to_string();
     assert!(error.contains("catalog.redb") && error.contains("restore a copy"), "{error}");

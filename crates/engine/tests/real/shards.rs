@@ -176,7 +176,8 @@ fn selected_cpus_outside_the_inherited_affinity_are_used() {
         let set = rustix::thread::sched_getaffinity(None).unwrap();
         (0..rustix::thread::CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect::<Vec<_>>()
     };
-    let (dir, first) = (fresh_dir("outside_affinity"), own_cpus()[0]);
+    let dir = fresh_dir("outside_affinity");
+    let first = own_cpus()[0];
     run_on_one_cpu(|| {
         let inherited = own_cpus();
         for pinning in [corelog::Pinning::Auto, corelog::Pinning::Never] {
@@ -227,7 +228,8 @@ fn by_default_shards_are_pinned_only_if_there_is_one_per_cpu_or_cpus_are_specifi
         let set = rustix::thread::sched_getaffinity(None).unwrap();
         (0..rustix::thread::CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect()
     }
-    let (dir, all) = (fresh_dir("pinned_by_default"), cpus_allowed_for_this_thread());
+    let dir = fresh_dir("pinned_by_default");
+    let all = cpus_allowed_for_this_thread();
     let of_first_shard = |builder: corelog::EngineBuilder| {
         let engine = builder.open().unwrap();
         crate::callers::block_on(

@@ -37,14 +37,16 @@ async fn fewest_locks(
     member: Member,
     request: Request,
 ) -> u64 {
-    let (groups, router) = (client.groups(), client.catalog().router());
+    let groups = client.groups();
+    let router = client.catalog().router();
     let mut partitions = (0..).map(|number| PartitionId::new(0, 0, number));
     let id = partitions.find(|id| shard.owns(*id)).unwrap();
     let first = Poll::first().max_messages(1);
     let mut fewest = u64::MAX;
     for _ in 0..ROUNDS_MAX {
         let mut tail = client.tail(id, first);
-        let (before, mut appends) = (counted::counts().others, Vec::new());
+        let before = counted::counts().others;
+        let mut appends = Vec::new();
         for number in 0..REQUESTS_PER_ROUND {
             match request {
                 Request::Append { ack, bytes, in_flight } => {
@@ -119,11 +121,13 @@ fn local_requests_take_no_shared_lock_with_any_number_of_shards() {
 fn balanced_routing_is_strict_for_one_router_and_even_for_several() {
     let config = TopicConfig { partitions: 7, ..TopicConfig::default() };
     let (_engine, client) = open_with_topic(&fresh_dir("balanced"), 1, config);
-    let (catalog, id) = (client.catalog(), Identifier::Numeric(0));
+    let catalog = client.catalog();
+    let id = Identifier::Numeric(0);
     let route = |router: &Router, stream| {
         router.route(stream, id, &Partitioning::Balanced).unwrap().partition
     };
-    let (mut router, name) = (catalog.router(), Identifier::String(Name::new("only").unwrap()));
+    let mut router = catalog.router();
+    let name = Identifier::String(Name::new("only").unwrap());
     for turn in 0..350 {
         match turn {
             100 => drop(catalog.create_stream("clears the router's caches").wait().unwrap()),
@@ -133,7 +137,8 @@ fn balanced_routing_is_strict_for_one_router_and_even_for_several() {
         assert_eq!(route(&router, if turn % 3 == 0 { name } else { id }), turn % 7);
     }
     drop(router);
-    let (routers, mut batches) = ([(); 3].map(|()| catalog.router()), [0; 7]);
+    let routers = [(); 3].map(|()| catalog.router());
+    let mut batches = [0; 7];
     for turn in 0..10_000 {
         let partition = route(&routers[turn % 4 % 3], id) as usize;
         assert!(turn >= 100 || partition == turn % 7, "the first turns are shared");

@@ -11,7 +11,8 @@ use crate::support::{PARTITION, create_topic, fresh_dir, open_with_topic, tagged
 fn a_producer_survives_a_purge_and_fails_after_a_deletion() {
     let (_engine, client) =
         open_with_topic(&fresh_dir("stale_producer"), 2, TopicConfig::default());
-    let (mut producer, pinned) = (client.producer(PARTITION), client.pinned());
+    let mut producer = client.producer(PARTITION);
+    let pinned = client.pinned();
     let mut early = client.producer(PartitionId::new(0, 1, 0));
     client.catalog().purge_topic(0, 0).wait().unwrap();
     producer.send(tagged_batch(1, 1, 1), Ack::Written).wait().and_then(Call::wait).unwrap();
@@ -65,18 +66,17 @@ fn a_conditional_catalog_change_does_not_affect_a_topic_that_reuses_the_id() {
     use corelog::internal::format::Identifier::Numeric;
     let (_engine, client) =
         crate::support::open_with_topic(&fresh_dir("only_if"), 1, TopicConfig::default());
-    let (catalog, router) = (client.catalog(), client.catalog().router());
+    let catalog = client.catalog();
+    let router = client.catalog().router();
     let resolve = || router.resolve(Numeric(0), Some(Numeric(0)));
     let first = resolve().unwrap();
     let only = catalog.only_if(0.into(), Some(0.into()), first);
     only.purge_topic(0, 0).wait().unwrap();
     catalog.rename_stream(0, "renamed").wait().unwrap();
     assert_eq!(resolve(), Some(first));
-    let (_deleted, _created, late) = (
-        catalog.delete_topic(0, 0),
-        catalog.create_topic(0, "next", TopicConfig::default()),
-        only.delete_topic(0, 0),
-    );
+    let _deleted = catalog.delete_topic(0, 0);
+    let _created = catalog.create_topic(0, "next", TopicConfig::default());
+    let late = only.delete_topic(0, 0);
     assert!(matches!(late.wait(), Err(corelog::error::ChangeError::Unknown { .. })));
     let next = resolve().expect("the new topic has the id and is still there");
     assert!(next.stream == first.stream && next.topic != first.topic);

@@ -22,10 +22,8 @@ fn plan_catalog_change<T>(
 
 /// Plans a change on the first of `nodes`, and applies it on all.
 fn replicate_catalog_change<T>(nodes: &[&Client], change: impl FnOnce(&Catalog) -> T) {
-    let (index, planned) = (
-        nodes[0].catalog().applied().unwrap() + 1,
-        plan_catalog_change(nodes[0], change).1.unwrap(),
-    );
+    let index = nodes[0].catalog().applied().unwrap() + 1;
+    let planned = plan_catalog_change(nodes[0], change).1.unwrap();
     for node in nodes {
         node.catalog().apply(index, planned.rows().to_vec()).wait().unwrap();
     }
@@ -95,7 +93,8 @@ fn a_proposed_catalog_change_takes_effect_only_when_applied_and_only_once() {
     catalog.import(catalog.export()).wait().unwrap();
     let (reply, first) = plan_catalog_change(&client, |catalog| catalog.create_stream("first"));
     let (lost, late) = plan_catalog_change(&client, |catalog| catalog.create_stream("late"));
-    let (first, late) = (first.unwrap(), late.unwrap());
+    let first = first.unwrap();
+    let late = late.unwrap();
     assert_eq!(catalog.streams(), []);
     for _ in 0..2 {
         catalog.apply(7, first.rows().to_vec()).wait().unwrap();
@@ -112,8 +111,8 @@ fn a_proposed_catalog_change_takes_effect_only_when_applied_and_only_once() {
 
 #[test]
 fn a_catalog_import_keeps_partition_data_even_if_stream_names_were_swapped() {
-    let ((_one, leader), (_other, follower)) =
-        (open_node("import_leader"), open_node("import_follower"));
+    let (_one, leader) = open_node("import_leader");
+    let (_other, follower) = open_node("import_follower");
     let catalog = leader.catalog();
     for name in ["a", "b"] {
         catalog.create_stream(name).wait().unwrap();

@@ -41,7 +41,8 @@ fn at_a_low_request_rate_every_append_and_poll_is_counted_and_has_its_latency_re
     let records = client.poll(PARTITION, Poll::first()).wait().expect("it is there");
     let after = stats(&client);
 
-    let (shard, (id, partition)) = (&after.shards[0], &after.shards[0].partitions[0]);
+    let shard = &after.shards[0];
+    let (id, partition) = &after.shards[0].partitions[0];
     assert_eq!(*id, PARTITION);
     assert_eq!(shard.counts, partition.counts(), "there is no other partition");
     let now = shard.counts;
@@ -123,7 +124,8 @@ fn sealed_and_deleted_segments_and_file_reads_are_counted() {
     assert_eq!(records.messages(), 1);
     drop(records);
     let now = stats(&client);
-    let (counts_now, latencies) = (now.shards[0].counts, &now.latencies[0]);
+    let counts_now = now.shards[0].counts;
+    let latencies = &now.latencies[0];
     assert!(counts_now.disk_reads >= 1 && counts_now.disk_read_bytes >= 600_000, "{counts_now:?}");
     assert_eq!((latencies[Timed::PollFiles].count(), latencies[Timed::PollMemory].count()), (1, 0));
     assert!(latencies[Timed::DeviceRead].count() >= counts_now.disk_reads);

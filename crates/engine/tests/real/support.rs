@@ -163,7 +163,8 @@ pub(crate) fn poll_to_end(
     offset: u64,
     max_bytes_per_poll: usize,
 ) -> Vec<Vec<u8>> {
-    let (mut stored, mut next) = (Vec::new(), offset);
+    let mut stored = Vec::new();
+    let mut next = offset;
     loop {
         let records = client.poll(id, Poll::offset(next).max_bytes(max_bytes_per_poll)).wait();
         let records = records.expect("what was appended can be polled");
@@ -266,7 +267,8 @@ pub(crate) fn wait_until_idle(client: &Client, expected_panics: u64) -> EngineSt
 pub(crate) fn wait_for_retention_pass(client: &Client) {
     let last =
         PartitionId::new(0, client.catalog().topics(0).expect("it is there").len() as u32, 0);
-    let (message_expiry, max_topic_size) = (Some(Duration::from_secs(3_600)), Some(1 << 20));
+    let message_expiry = Some(Duration::from_secs(3_600));
+    let max_topic_size = Some(1 << 20);
     create_topic(client, TopicConfig { message_expiry, max_topic_size, ..small_segments_config() });
     let append =
         |len| client.append(last, tagged_batch(0, 1, len), Ack::Written).wait().expect("it fits");
@@ -283,7 +285,8 @@ pub(crate) fn wait_for_retention_pass(client: &Client) {
 
 /// Blocks a shard's thread until the result is dropped.
 pub(crate) fn block_shard(engine: &Engine, shard: usize) -> mpsc::Sender<()> {
-    let ((release, released), (begin, begun)) = (mpsc::channel(), mpsc::channel());
+    let (release, released) = mpsc::channel();
+    let (begin, begun) = mpsc::channel();
     drop(engine.run_on_shard(shard, move |_| async move {
         begin.send(()).expect("the caller waits");
         let _ = released.recv();

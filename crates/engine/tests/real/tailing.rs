@@ -74,7 +74,8 @@ fn a_tailing_reader_starts_at_the_requested_position_and_follows_appends() {
 fn a_tailing_reader_started_at_the_log_end_sees_the_very_next_append() {
     let (_engine, client) = open_with_five_messages("tail_next_append");
     for offset in (5..405).step_by(2) {
-        let (first, second) = (tagged_batch(0, 1, 10), tagged_batch(0, 1, 10));
+        let first = tagged_batch(0, 1, 10);
+        let second = tagged_batch(0, 1, 10);
         let mut tail = client.tail(PARTITION, Poll::last(0)).into_iter();
         drop(client.append(PARTITION, first, Ack::Appended));
         client.append(PARTITION, second, Ack::Appended).wait().unwrap();
@@ -124,7 +125,8 @@ fn a_tailing_reader_backs_off_and_retries_while_its_polls_are_refused_as_busy() 
     create_topic(&client, TopicConfig::default());
     append_and_get_timestamp(&client, 2);
     let blocker = client.poll(PARTITION, Poll::offset(99).max_wait(Duration::from_secs(600)));
-    let (start, mut tail) = (Instant::now(), client.tail(PARTITION, Poll::first()).into_iter());
+    let start = Instant::now();
+    let mut tail = client.tail(PARTITION, Poll::first()).into_iter();
     let reader = thread::spawn(move || take_offsets(&mut tail, 3));
     until("it was refused repeatedly", || shard_stats(&client).refused, |refused| *refused >= 10);
     assert!(start.elapsed() >= Duration::from_millis(200), "eight pauses take 227 ms");

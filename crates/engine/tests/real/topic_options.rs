@@ -144,7 +144,8 @@ fn check_segment_size_and_preallocation() {
         let log = partition_dir(&dir, id).join("00000000000000000000.log");
         fs::metadata(log).expect("it is there").len()
     };
-    let (plain, whole) = (len(BASELINE_PARTITION), len(PARTITION_WITH_TESTED_OPTION));
+    let plain = len(BASELINE_PARTITION);
+    let whole = len(PARTITION_WITH_TESTED_OPTION);
     assert!(plain < 1 << 20, "{plain} bytes");
     assert_eq!(whole, 1 << 20);
     engine.close_blocking().expect("nothing is wrong");

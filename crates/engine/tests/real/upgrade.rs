@@ -38,7 +38,8 @@ fn every_released_format_opens_intact_after_a_close_and_after_a_kill() {
         let dir = unpack_fixture(format, "whole");
         for (ending, appended) in [("closed", 0), ("closed", 1), ("killed", 0), ("killed", 1)] {
             let engine = builder(&dir.join(ending), 2).open().unwrap();
-            let (client, opened) = (engine.client(), engine.opened());
+            let client = engine.client();
+            let opened = engine.opened();
             assert_eq!((opened.partitions, opened.unlisted.len()), (4, 0), "{opened:?}");
             assert!(
                 client.catalog().topic("shop", "orders").unwrap().options.config().enforce_fsync
@@ -62,7 +63,8 @@ fn every_released_format_opens_intact_after_a_close_and_after_a_kill() {
 
 #[test]
 fn the_journal_of_format_3_is_replayed_and_its_unused_partitions_are_not_lost() {
-    let (dir, idle) = (unpack_fixture(3, "journal"), PartitionId::new(0, 1, 0));
+    let dir = unpack_fixture(3, "journal");
+    let idle = PartitionId::new(0, 1, 0);
     for (ending, batches) in [("closed", 0), ("killed", 12)] {
         let dir = dir.join(ending);
         assert_eq!(catalog_format_version(&dir), 4);

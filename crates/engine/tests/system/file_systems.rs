@@ -105,7 +105,8 @@ fn preallocated_space_extends_the_file_and_is_released_on_sealing() {
         let config = TopicConfig { preallocate_segments, ..small_segments_config() };
         create_topic(&client, config);
         let logs = partition_dir(&dir, PARTITION);
-        let (mut last, mut lengths) = (String::new(), Vec::new());
+        let mut last = String::new();
+        let mut lengths = Vec::new();
         for tag in 0..60 {
             client
                 .append(PARTITION, tagged_batch(tag, 1, 60_000), Ack::Written)

@@ -22,7 +22,8 @@ fn fsfreeze(flag: &str, disk: &Path) {
 fn partitions_on_a_frozen_file_system_do_not_block_other_partitions() {
     const FROZEN_PARTITIONS: u32 = 150;
     let dir = fresh_dir("frozen");
-    let ((disk, _mounted), data) = (small_disk::mount_ext4(&dir, 64), dir.join("data"));
+    let (disk, _mounted) = small_disk::mount_ext4(&dir, 64);
+    let data = dir.join("data");
     fs::create_dir_all(data.join("streams/0/topics")).unwrap();
     symlink(&disk, data.join("streams/0/topics/0")).unwrap();
     let engine =
@@ -38,7 +39,8 @@ fn partitions_on_a_frozen_file_system_do_not_block_other_partitions() {
     (0..FROZEN_PARTITIONS / 2).for_each(|number| _ = send(number).wait().unwrap());
     fsfreeze("--freeze", &disk);
     let hung: Vec<_> = (0..FROZEN_PARTITIONS).map(send).collect();
-    let ((done, ended), other) = (mpsc::channel(), client.clone());
+    let (done, ended) = mpsc::channel();
+    let other = client.clone();
     std::thread::spawn(move || {
         for tag in 0..40 {
             other

@@ -43,7 +43,8 @@ fn appends_fail_on_a_full_disk_and_resume_without_reopening() {
     for enforce_fsync in [false, true] {
         let dir = fresh_dir(&format!("full_disk_{enforce_fsync}"));
         let (disk, _mounted) = small_disk::mount_ext4(&dir, 24);
-        let (data, filler) = (disk.join("data"), disk.join("filler"));
+        let data = disk.join("data");
+        let filler = disk.join("filler");
         let config = TopicConfig {
             segment_bytes: 1 << 20,
             enforce_fsync,

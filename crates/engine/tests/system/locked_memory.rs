@@ -13,7 +13,8 @@ use crate::support::{builder, rerun_test_in_child_process};
 
 /// Like [`rerun_test_in_child_process`], as `user` with `limit_bytes` of locked memory.
 fn rerun_with_limit(test: &str, user: u32, limit_bytes: usize) -> Option<PathBuf> {
-    let (limit, user) = (format!("--memlock={limit_bytes}"), format!("--reuid={user}"));
+    let limit = format!("--memlock={limit_bytes}");
+    let user = format!("--reuid={user}");
     let capabilities = ["--inh-caps=+dac_override", "--ambient-caps=+dac_override"];
     let wrapper = [&["prlimit", &limit, "setpriv", &user][..], &capabilities].concat();
     rerun_test_in_child_process(&format!("locked_memory::{test}"), &wrapper)

@@ -202,7 +202,8 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
 #[test]
 fn a_topic_linked_to_another_file_system_can_be_purged_and_deleted() {
     let dir = fresh_dir("other_file_system");
-    let ((disk, _mounted), data) = (small_disk::mount_ext4(&dir, 24), dir.join("data"));
+    let (disk, _mounted) = small_disk::mount_ext4(&dir, 24);
+    let data = dir.join("data");
     fs::create_dir_all(data.join("streams/0/topics")).unwrap();
     symlink(&disk, data.join("streams/0/topics/0")).unwrap();
     let (engine, client) = open_with_topic(&data, 1, TopicConfig::default());

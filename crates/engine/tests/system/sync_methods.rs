@@ -112,7 +112,8 @@ fn by_default_the_periodic_sync_makes_a_single_append_durable() {
         small_disk::mount_with_sector_size(&fresh_dir("sync_timer"), "xfs", &[], 400, 512);
     let open = || builder(&point.join("data"), 1).open().unwrap();
     let engine = open();
-    let (client, bytes) = (engine.client(), tagged_batch(1, 1, 100));
+    let client = engine.client();
+    let bytes = tagged_batch(1, 1, 100);
     create_topic(&client, TopicConfig::default());
     let appended = client.append(PARTITION, bytes.clone(), Ack::Appended).wait().unwrap();
     let age_us = || client.totals().wait().unwrap().shards[0].unsynced_age_us;

@@ -20,7 +20,8 @@ use crate::support::{
 
 /// Like [`rerun_test_in_child_process`], as `user` with at most `threads` threads.
 fn rerun_with_limit(test: &str, user: u32, threads: usize) -> Option<PathBuf> {
-    let (limit, user) = (format!("--nproc={threads}"), format!("--reuid={user}"));
+    let limit = format!("--nproc={threads}");
+    let user = format!("--reuid={user}");
     let capabilities = ["--inh-caps=+dac_override", "--ambient-caps=+dac_override"];
     let wrapper = [&["prlimit", &limit, "setpriv", &user][..], &capabilities].concat();
     rerun_test_in_child_process(&format!("thread_limits::{test}"), &wrapper)

@@ -72,7 +72,8 @@ impl KernelTrace {
     fn take_calls(&self) -> Vec<TracedCall> {
         let text = fs::read_to_string(self.ftrace_instance_dir.join("trace")).unwrap();
         self.write_control_file("trace", "");
-        let (mut calls, mut last_sync_by_thread) = (Vec::new(), HashMap::new());
+        let mut calls = Vec::new();
+        let mut last_sync_by_thread = HashMap::new();
         let mut transfer_by_thread = HashMap::new();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             let field = |name| line.split(' ').skip_while(|word| *word != name).nth(1).unwrap();
@@ -115,8 +116,11 @@ impl Drop for KernelTrace {
 /// Panics if an acknowledgement relied on `O_DSYNC` for new blocks. Returns for each
 /// acknowledgement whether it needed no fdatasync.
 fn verify_and_find_dsync_only_acks(calls: &[TracedCall], runtime: Runtime) -> Vec<bool> {
-    let (mut unsynced, mut synced) = (HashSet::new(), HashSet::new());
-    let (mut has_overwritten, mut has_synced, mut fast) = (false, false, Vec::new());
+    let mut unsynced = HashSet::new();
+    let mut synced = HashSet::new();
+    let mut has_overwritten = false;
+    let mut has_synced = false;
+    let mut fast = Vec::new();
     for (index, call) in calls.iter().enumerate() {
         let recent = &calls[index.saturating_sub(8)..=index];
         match call {

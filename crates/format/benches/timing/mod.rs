@@ -27,7 +27,9 @@ impl Measurement {
     /// Formats the median, the quartiles and the median throughput in GB/s.
     pub(crate) fn summary(&self) -> String {
         let gb_per_s = self.bytes_per_call as f64 / self.median_ns;
-        let (median, low, high) = (self.median_ns, self.lower_quartile_ns, self.upper_quartile_ns);
+        let median = self.median_ns;
+        let low = self.lower_quartile_ns;
+        let high = self.upper_quartile_ns;
         format!("{median:>9.1} ns ({low:.1} .. {high:.1}) {gb_per_s:>6.2} GB/s")
     }
 }

@@ -76,7 +76,8 @@ fn assert_each_offset_reported_once(log: &[u8]) {
         _ => Vec::new(),
     };
     let walk = |chunk: usize| {
-        let (partition, mut all) = (u64_at(log, 0) as u32, Vec::new());
+        let partition = u64_at(log, 0) as u32;
+        let mut all = Vec::new();
         let mut walk = Walk::new(partition, offsets.clone(), positions.clone(), index.clone());
         let mut record_batch_or_loss = |found| {
             all.push(match found {

@@ -23,7 +23,10 @@ impl Ring {
     /// Builds a ring with one group (records that are written together) for each pair of bytes in
     /// `plan`. The first byte selects the number of records, and the second their size.
     fn with_record_groups(start: u64, plan: &[u8]) -> Ring {
-        let (sequence, salt, shards, is_closed) = (1, 0x5a17, 1, false);
+        let sequence = 1;
+        let salt = 0x5a17;
+        let shards = 1;
+        let is_closed = false;
         let mut head =
             JournalHead { sequence, salt, size: RING_SIZE, start, synced: 0, shards, is_closed };
         head.start = head.next_group(start);

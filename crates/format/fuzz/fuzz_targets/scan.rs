@@ -72,7 +72,8 @@ fn describe_step(step: &Step<'_>) -> String {
 
 /// Asserts the invariants that the scan of any file must satisfy.
 fn assert_scan_invariants(bytes: &[u8], durable_position: u64, expect: Expect) {
-    let (mut next, mut last_timestamp) = (0, None);
+    let mut next = 0;
+    let mut last_timestamp = None;
     let durable_position =
         if durable_position == u64::MAX { bytes.len() as u64 } else { durable_position };
     for step in scan(bytes, durable_position, expect) {
@@ -102,7 +103,8 @@ fn assert_scan_invariants(bytes: &[u8], durable_position: u64, expect: Expect) {
 /// Generates a segment of consecutive batches, mixed with damage that a crash or a bug could leave.
 fn arbitrary_segment(input: &mut Unstructured<'_>) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let (mut offset, mut time) = (0, 1);
+    let mut offset = 0;
+    let mut time = 1;
     while !input.is_empty() && bytes.len() < 32 * 1024 {
         match input.int_in_range(0..=9)? {
             0..=4 => {
@@ -114,7 +116,8 @@ fn arbitrary_segment(input: &mut Unstructured<'_>) -> Result<Vec<u8>> {
             5 => bytes.extend(vec![0; input.int_in_range(0..=1500)?]),
             6 => bytes.extend_from_slice(input.bytes(input.len().min(40))?),
             7 => {
-                let (partition, skew) = (input.int_in_range(0..=2)?, input.int_in_range(0..=2)?);
+                let partition = input.int_in_range(0..=2)?;
+                let skew = input.int_in_range(0..=2)?;
                 bytes.extend(arbitrary_batch(
                     input,
                     partition,

@@ -49,7 +49,8 @@ pub fn repair_batch(bytes: &mut [u8], repairs: RepairOptions) {
         bytes[32..40].copy_from_slice(&length.to_le_bytes());
     }
     let mut sums = Vec::new();
-    let (mut at, mut count) = (BATCH_HEADER_LEN, 0_u32);
+    let mut at = BATCH_HEADER_LEN;
+    let mut count = 0_u32;
     while bytes.len() - at >= FRAME_HEADER_LEN {
         let end = repair_frame(&mut bytes[at..], count, repairs);
         sums.extend_from_slice(&bytes[at..at + 8]);
@@ -70,7 +71,8 @@ fn repair_frame(rest: &mut [u8], index: u32, repairs: RepairOptions) -> usize {
     let length = |rest: &[u8], at: usize| {
         u32::from_le_bytes([rest[at], rest[at + 1], rest[at + 2], rest[at + 3]]) as usize
     };
-    let (mut headers, mut payload) = (length(rest, 32), length(rest, 36));
+    let mut headers = length(rest, 32);
+    let mut payload = length(rest, 36);
     if repairs.remove_user_headers {
         headers = 0;
     }

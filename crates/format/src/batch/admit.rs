@@ -81,7 +81,8 @@ fn validate_batch<const HASH_FRAMES: bool>(
     let header = *UnverifiedBatch::new(bytes)?.header();
     let mut checksum_input = scratch;
     checksum_input.clear();
-    let (is_single, mut single_frame_checksum) = (header.message_count == 1, [0; CHECKSUM_LEN]);
+    let is_single = header.message_count == 1;
+    let mut single_frame_checksum = [0; CHECKSUM_LEN];
     if !is_single {
         checksum_input
             .reserve_exact(CHECKSUMMED_HEADER_LEN + CHECKSUM_LEN * header.message_count as usize);

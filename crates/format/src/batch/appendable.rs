@@ -15,7 +15,8 @@ impl Batch<'_> {
     pub fn to_appendable(&self) -> Vec<u8> {
         let mut header =
             BatchHeader { partition_id: 0, base_offset: 0, base_timestamp: 0, ..*self.header() };
-        let (mut bytes, mut sums) = (self.bytes().to_vec(), BufferedXxh3::new());
+        let mut bytes = self.bytes().to_vec();
+        let mut sums = BufferedXxh3::new();
         sums.push(&header.checksummed_bytes());
         let mut start = BATCH_HEADER_LEN;
         for (index, frame) in (0..).zip(self.frames()) {

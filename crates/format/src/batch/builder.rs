@@ -166,9 +166,10 @@ impl BatchBuilder {
         if self.message_count == 0 {
             return Ok((origin, origin));
         }
-        let (earliest, latest) =
-            (self.earliest_origin_timestamp.min(origin), self.latest_origin_timestamp.max(origin));
-        let (span_us, max_us) = (latest - earliest, u64::from(u32::MAX));
+        let earliest = self.earliest_origin_timestamp.min(origin);
+        let latest = self.latest_origin_timestamp.max(origin);
+        let span_us = latest - earliest;
+        let max_us = u64::from(u32::MAX);
         if span_us > max_us {
             return Err(BuildError::SpanTooLong { span_us, max_us });
         }
@@ -240,7 +241,8 @@ impl BatchBuilder {
 
 /// Fails if a frame at bytes `start..end` would make the batch exceed the size limit.
 fn check_batch_size_limit(start: usize, end: usize) -> Result<(), BuildError> {
-    let (bytes, max) = (end as u64, BATCH_BYTES_MAX);
+    let bytes = end as u64;
+    let max = BATCH_BYTES_MAX;
     if bytes <= max {
         return Ok(());
     }

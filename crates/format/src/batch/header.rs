@@ -52,7 +52,8 @@ impl BatchHeader {
     /// `batch_length` and `message_count`.
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatError> {
         let Some(record) = bytes.first_chunk::<BATCH_HEADER_LEN>() else {
-            let (needed, have) = (BATCH_HEADER_LEN as u64, bytes.len() as u64);
+            let needed = BATCH_HEADER_LEN as u64;
+            let have = bytes.len() as u64;
             let kind = FormatErrorKind::Truncated { needed, have };
             return Err(FormatError::new(0, "batch_header", kind));
         };

@@ -84,7 +84,8 @@ impl<'a> Message<'a> {
         match self.headers {
             Headers::Encoded(block) => {
                 if block.len() > bytes_max {
-                    let (found, max) = (block.len() as u64, bytes_max as u64);
+                    let found = block.len() as u64;
+                    let max = bytes_max as u64;
                     let kind = FormatErrorKind::OutOfRange { found, min: 0, max };
                     let error = FormatError::new(0, "block length", kind);
                     return Err(user_headers::name_header_at(error, block, bytes_max));

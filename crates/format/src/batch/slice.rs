@@ -56,7 +56,8 @@ impl Slice {
         let end = frames.fold(start, |at, _| after(at));
         let batch_length = (BATCH_HEADER_LEN + end - start) as u64;
         let mut header = BatchHeader { batch_length, message_count, ..*stored };
-        let (mut sums, mut at) = (BufferedXxh3::new(), start);
+        let mut sums = BufferedXxh3::new();
+        let mut at = start;
         sums.push(&header.checksummed_bytes());
         while at < end {
             sums.push(&frame_header::CHECKSUM.get_u64(&frame_at(at)).to_le_bytes());

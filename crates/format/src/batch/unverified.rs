@@ -39,7 +39,8 @@ impl<'a> UnverifiedBatch<'a> {
         let header = BatchHeader::parse(bytes)?;
         if header.batch_length > bytes.len() as u64 {
             let field = batch_header::BATCH_LENGTH;
-            let (needed, have) = (header.batch_length, bytes.len() as u64);
+            let needed = header.batch_length;
+            let have = bytes.len() as u64;
             let kind = FormatErrorKind::Truncated { needed, have };
             return Err(FormatError::new(field.at as u64, field.name, kind));
         }

@@ -109,8 +109,8 @@ impl JournalHead {
     /// if the header is invalid.
     pub fn parse_group(&self, position: u64, bytes: &[u8]) -> Option<(u64, u64)> {
         let header = self.verified_header::<{ group::LEN }>(position, bytes)?;
-        let (len, synced) =
-            (u64::from(group::LENGTH.get_u32(&header)), group::SYNCED.get_u64(&header));
+        let len = u64::from(group::LENGTH.get_u32(&header));
+        let synced = group::SYNCED.get_u64(&header);
         let fits = (group::LEN as u64..=self.size - position % self.size).contains(&len);
         (fits && synced <= position && group::POSITION.get_u64(&header) == position)
             .then_some((len, synced))
@@ -153,8 +153,8 @@ impl JournalHead {
         let len_max = group_len.checked_sub(start as u64)?;
         let header = self.verified_header::<{ record::LEN }>(position, group.get(at..)?)?;
         let len = record::LENGTH.get_u32(&header);
-        let (base_offset, message_count) =
-            (record::BASE_OFFSET.get_u64(&header), record::MESSAGE_COUNT.get_u32(&header));
+        let base_offset = record::BASE_OFFSET.get_u64(&header);
+        let message_count = record::MESSAGE_COUNT.get_u32(&header);
         if u64::from(len) > len_max || base_offset.checked_add(message_count.into()).is_none() {
             return None;
         }

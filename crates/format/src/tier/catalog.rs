@@ -72,7 +72,8 @@ impl RemoteCatalog {
             check_range(generation.max(sequence), 0, u64::MAX / 2, "generation")?;
             let partitions = read_list(reader, "partitions", |reader| {
                 let [stream, topic, partition, incarnation] = read_u64s(reader, "partition")?;
-                let (stream, topic) = (checked_id(stream, "stream")?, checked_id(topic, "topic")?);
+                let stream = checked_id(stream, "stream")?;
+                let topic = checked_id(topic, "topic")?;
                 let partition = checked_id(partition, "partition")?;
                 Ok(RemotePartition { stream, topic, partition, incarnation })
             })?;

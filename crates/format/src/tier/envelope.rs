@@ -73,8 +73,8 @@ pub(super) fn decode_versioned_record<'a, T>(
 ) -> Result<T, ObjectError> {
     let ([found, stored, version], _) =
         Reader::decode_prefix(bytes, |reader| read_u64s(reader, "header"))?;
-    let (expected, sum) =
-        (u64::from_le_bytes(magic), checksum::xxh3(&bytes[CHECKSUMMED_RANGE_START..]));
+    let expected = u64::from_le_bytes(magic);
+    let sum = checksum::xxh3(&bytes[CHECKSUMMED_RANGE_START..]);
     if found != expected {
         return Err(
             FormatError::new(0, "magic", FormatErrorKind::Mismatch { expected, found }).into()

@@ -153,10 +153,8 @@ impl Walk {
             self.report_batch_or_defer_loss(item, found);
         }
         if !self.unreported_offsets.is_empty() {
-            let (position, kind) = (
-                self.unexamined_byte_range.start,
-                FormatErrorKind::Truncated { needed: 1, have: 0 },
-            );
+            let position = self.unexamined_byte_range.start;
+            let kind = FormatErrorKind::Truncated { needed: 1, have: 0 };
             let why = FormatError::new(position, "batch_header", kind);
             let lost = self.unreported_loss.unwrap_or(Lost { offsets: 0..0, position, why });
             found(Found::Lost(Lost { offsets: self.unreported_offsets, ..lost }));
@@ -281,8 +279,8 @@ impl Walk {
         };
         match Scan::new(start, end, u64::MAX, expect).next(window) {
             Step::Batch { batch, .. } => {
-                let (found, max) =
-                    (batch.header().end_offset().unwrap_or(u64::MAX), self.unreported_offsets.end);
+                let found = batch.header().end_offset().unwrap_or(u64::MAX);
+                let max = self.unreported_offsets.end;
                 let kind = FormatErrorKind::OutOfRange { found, min: offset, max };
                 let beyond = FormatError::new(start, "message_count", kind);
                 Ok((found <= max).then_some(*batch.header()).ok_or(beyond))
@@ -332,7 +330,8 @@ impl Walk {
             window.get(at as usize..end).ok_or(NeedBytes(end.max(limit.min(2 * window.len()))))
         });
         let Some((at, count)) = frames? else { return Ok((1, None)) };
-        let (at, end) = (at as usize, offset.saturating_add(count));
+        let at = at as usize;
+        let end = offset.saturating_add(count);
         Ok((at, self.is_batch_boundary(window, at, end)?.then_some(end)))
     }
 
@@ -367,7 +366,8 @@ impl Walk {
             };
         };
         self.unexamined_byte_range.start += at as u64;
-        let (position, offset) = (self.unexamined_byte_range.start, header.base_offset);
+        let position = self.unexamined_byte_range.start;
+        let offset = header.base_offset;
         let skipped =
             position - self.unreported_loss.as_ref().expect("a search follows damage").position;
         let is_within_budget = self.bytes_hashed_for_invalid_batches / 4

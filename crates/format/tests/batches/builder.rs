@@ -87,7 +87,8 @@ fn a_batch_of_exactly_the_maximum_size_is_built_and_passes_validation() {
     let payload = vec![7; limit - 256 - 48 + 1];
     let mut builder = BatchBuilder::new();
     let too_long = builder.push(Message::new(&payload));
-    let (bytes, max) = (BATCH_BYTES_MAX + 1, BATCH_BYTES_MAX);
+    let bytes = BATCH_BYTES_MAX + 1;
+    let max = BATCH_BYTES_MAX;
     assert_eq!(too_long, Err(BuildError::MessageTooLong { bytes, max }));
 
     builder.push(Message::new(&payload[1..])).expect("exactly the limit");
@@ -150,8 +151,10 @@ fn header_error_text(message: Message<'_>) -> String {
 
 #[test]
 fn a_refused_header_is_named_by_its_escaped_and_truncated_key() {
-    let (long, wide) = ("k".repeat(300), format!("a{}", "\u{17c}".repeat(20)));
-    let (empty, valid) = (HeaderValue::String(""), HeaderValue::Bool(true));
+    let long = "k".repeat(300);
+    let wide = format!("a{}", "\u{17c}".repeat(20));
+    let empty = HeaderValue::String("");
+    let valid = HeaderValue::Bool(true);
     let unknown = HeaderValue::Unknown { code: 3, bytes: &[1] };
     let cases = [
         (
@@ -183,7 +186,8 @@ fn a_refused_header_is_named_by_its_escaped_and_truncated_key() {
 fn the_first_header_beyond_the_size_limit_is_named() {
     // 500 headers of 200 bytes fill the block exactly.
     let mut headers = vec![("k", HeaderValue::Raw(&[1; 189])); 500];
-    let (mut block, mut extra) = (UserHeadersBuilder::new(), UserHeadersBuilder::new());
+    let mut block = UserHeadersBuilder::new();
+    let mut extra = UserHeadersBuilder::new();
     headers.iter().for_each(|(key, value)| block.push(key, *value).expect("it fits"));
     let value = HeaderValue::Bool(true);
     headers.push(("extra", value));

@@ -14,7 +14,9 @@ pub(crate) fn random_segment_and_boundaries(
     count: u64,
     messages_max: u64,
 ) -> (Vec<u8>, Vec<usize>) {
-    let (mut file, mut starts, mut offset) = (Vec::new(), vec![0], 100);
+    let mut file = Vec::new();
+    let mut starts = vec![0];
+    let mut offset = 100;
     for index in 0..count {
         let batch = fixtures::stamp_batch(
             fixtures::random_batch(random, messages_max),

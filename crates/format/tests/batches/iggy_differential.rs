@@ -49,7 +49,8 @@ fn verify_with_corelog(bytes: &[u8]) -> Result<Batch<'_>, FormatError> {
 }
 
 fn assert_same_content(ours: &Batch<'_>, theirs: &BatchRef<'_>) {
-    let (a, b) = (ours.header(), &theirs.header);
+    let a = ours.header();
+    let b = &theirs.header;
     assert_eq!(a.partition_id, b.partition_id);
     assert_eq!(a.base_offset, b.base_offset);
     assert_eq!(a.base_timestamp, b.base_timestamp);
@@ -162,7 +163,9 @@ fn drop_or_repeat_a_frame(batch: &mut Vec<u8>, frame: usize, random: &mut Rng) {
 #[test]
 fn corelog_and_iggy_agree_on_mutated_batches() {
     let mut random = Rng::new(0x5eed);
-    let (mut accepted, mut refused, mut accepted_only_by_iggy) = (0, 0, 0);
+    let mut accepted = 0;
+    let mut refused = 0;
+    let mut accepted_only_by_iggy = 0;
     for round in 0..40_000_u64 {
         let sent = fixtures::random_batch(&mut random, 4);
         let mut batch = fixtures::stamp_batch(sent, random.below(9), random.below(1 << 40), round);

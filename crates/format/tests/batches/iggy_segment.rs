@@ -18,7 +18,8 @@ fn the_iggy_segment_verifies_without_irregularities() {
     let (last, batches) = steps.split_last().expect("at least the end");
     assert!(matches!(last, Step::End { at } if *at == LOG.len() as u64), "{last:?}");
     assert_eq!(batches.len(), 20);
-    let (mut messages, mut with_headers) = (0, 0);
+    let mut messages = 0;
+    let mut with_headers = 0;
     for step in batches {
         let Step::Batch { at, batch, findings } = step else { panic!("{step:?}") };
         assert_eq!(*findings, Findings::default(), "at {at}");

@@ -37,9 +37,11 @@ fn scan_in_windows(
     mut choose: impl FnMut(u64) -> u64,
 ) -> Vec<OwnedStep> {
     let mut scan = Scan::new(0, file.len() as u64, durable_to, segment_start_expectations());
-    let (mut all, mut need) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut need = 0;
     for _ in 0..100_000 {
-        let (from, length) = (scan.position(), choose(need));
+        let from = scan.position();
+        let length = choose(need);
         let to = (from + length).min(file.len() as u64);
         let window = &file[from as usize..to as usize];
         let step = scan.next(window);

@@ -30,7 +30,8 @@ fn every_frame_range_slices_into_a_valid_batch() {
                 assert!(
                     view.frames().map(|frame| frame.bytes()).eq(selected.iter().map(|f| f.bytes()))
                 );
-                let (was, is) = (batch.header(), view.header());
+                let was = batch.header();
+                let is = view.header();
                 assert_eq!(
                     (is.partition_id, is.base_offset, is.base_timestamp, is.origin_timestamp),
                     (was.partition_id, was.base_offset, was.base_timestamp, was.origin_timestamp),

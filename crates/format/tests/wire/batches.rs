@@ -90,7 +90,8 @@ fn valid_batch_vectors_can_be_rebuilt_from_their_messages() {
 fn invalid_batch_vectors_fail_with_the_expected_error() {
     let mut seen = 0;
     for row in batch_test_vectors(false) {
-        let (line, note) = (row.line_number, &row.defect_description);
+        let line = row.line_number;
+        let note = &row.defect_description;
         let error = UnverifiedBatch::new(&row.bytes)
             .and_then(UnverifiedBatch::verify)
             .expect_err(&format!("line {line}: {note}"));

@@ -159,7 +159,8 @@ fn options_enforce_entry_and_size_limits_and_unique_keys() {
 
     // 200 entries of 500 bytes (5 + 235 for the key, 5 + 255 for the value) reach the limit
     // exactly.
-    let (mut builder, data) = (OptionsBuilder::new(), [7; 255]);
+    let mut builder = OptionsBuilder::new();
+    let data = [7; 255];
     for index in 0..OPTIONS_BYTES_MAX / 500 {
         builder.push(&format!("{index:0235}"), HeaderValue::Raw(&data)).expect("within the limit");
     }

@@ -32,7 +32,8 @@ fn truncated_input_is_rejected_unless_it_ends_between_key_value_pairs() {
 
 /// Whether `length` is a boundary between key-value pairs of a valid block.
 fn is_key_value_pair_boundary(block: &[u8], length: usize) -> bool {
-    let (mut at, mut fields) = (0, 0);
+    let mut at = 0;
+    let mut fields = 0;
     while at < length {
         at += 5 + usize::from(block[at + 1]);
         fields += 1;
@@ -140,7 +141,8 @@ fn mostly_valid_user_headers_block(random: &mut Rng) -> Vec<u8> {
 #[test]
 fn user_header_decoders_agree_with_a_reference_implementation() {
     let mut random = Rng::new(0xb10c);
-    let (mut structures, mut typed) = (0, 0);
+    let mut structures = 0;
+    let mut typed = 0;
     for _ in 0..50_000 {
         let bytes = mostly_valid_user_headers_block(&mut random);
         let structure = UserHeaders::decode_structure(&bytes).is_ok();

@@ -73,8 +73,10 @@ pub(super) async fn a_write_past_the_end_leaves_zeros<P: Platform>(case: TestCon
 pub(super) async fn a_read_during_a_write_sees_old_or_new_bytes<P: Platform>(case: TestContext<P>) {
     let file = Rc::new(case.create_filled("a", 16, 1).await);
     let written = Rc::new(Cell::new(0u64));
-    let (writer, done) = (Rc::clone(&file), Rc::clone(&written));
-    let (even, odd) = (case.filled_bytes(16, 2), case.filled_bytes(16, 1));
+    let writer = Rc::clone(&file);
+    let done = Rc::clone(&written);
+    let even = case.filled_bytes(16, 2);
+    let odd = case.filled_bytes(16, 1);
     case.platform.spawn().spawn(async move {
         for round in 0..20 {
             let bytes = if round % 2 == 0 { even.clone() } else { odd.clone() };
@@ -101,7 +103,8 @@ pub(super) async fn concurrent_writes_and_reads_all_succeed<P: Platform>(case: T
     let file = Rc::new(case.create("a").await);
     file.allocate((WRITES * 2 * BLOCK) as u64).await.expect("allocate");
     let write = |i: usize| {
-        let (file, bytes) = (Rc::clone(&file), case.filled_bytes(2, i as u8 + 1));
+        let file = Rc::clone(&file);
+        let bytes = case.filled_bytes(2, i as u8 + 1);
         async move { file.write_at(bytes, (i * 2 * BLOCK) as u64).await }
     };
     for result in case.run_concurrently((0..WRITES).map(write).collect()).await {

@@ -6,7 +6,8 @@ use super::*;
 use std::io::ErrorKind::{AlreadyExists, NotFound};
 
 pub(super) async fn open_reports_not_found_and_already_exists<P: Platform>(case: TestContext<P>) {
-    let (here, gone) = (case.path("a"), case.path("gone"));
+    let here = case.path("a");
+    let gone = case.path("gone");
     case.create_filled("a", 1, 1).await.close().await.expect("close");
     assert_error(case.disk().open(&gone, READ).await, &gone, NotFound);
     assert_error(case.disk().open(&gone, WRITE).await, &gone, NotFound);
@@ -70,7 +71,8 @@ pub(super) async fn list_returns_names_and_file_types<P: Platform>(case: TestCon
 }
 
 pub(super) async fn rename_replaces_a_file<P: Platform>(case: TestContext<P>) {
-    let (from, to) = (case.path("new"), case.path("old"));
+    let from = case.path("new");
+    let to = case.path("old");
     let old = case.create_filled("old", 1, 1).await;
     case.create_filled("new", 2, 2).await.close().await.expect("close");
     case.disk().rename(&from, &to).await.expect("rename");
@@ -89,7 +91,8 @@ pub(super) async fn rename_moves_a_directory<P: Platform>(case: TestContext<P>) 
         case.disk().create_dir(&case.path(dir)).await.expect("create");
     }
     let open = case.create_filled("d/a", 1, 1).await;
-    let (from, to) = (case.path("d"), case.path("trash/d-1"));
+    let from = case.path("d");
+    let to = case.path("trash/d-1");
     case.disk().rename(&from, &to).await.expect("rename");
     assert_error(case.disk().list(&from).await, &from, NotFound);
     assert_eq!(case.disk().list(&to).await.expect("list"), [(OsString::from("a"), false)]);

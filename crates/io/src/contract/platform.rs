@@ -90,7 +90,8 @@ pub(super) async fn the_timestamp_bound_never_decreases<P: Platform>(case: TestC
 
 pub(super) async fn spawned_tasks_run_detached<P: Platform>(case: TestContext<P>) {
     let ran = Rc::new(Cell::new(0));
-    let (outer, spawn) = (Rc::clone(&ran), case.platform.spawn().clone());
+    let outer = Rc::clone(&ran);
+    let spawn = case.platform.spawn().clone();
     case.platform.spawn().spawn(async move {
         let inner = Rc::clone(&outer);
         spawn.spawn(async move { inner.set(inner.get() + 1) });
@@ -127,7 +128,8 @@ pub(super) async fn yielding_lets_tasks_and_io_run<P: Platform>(case: TestContex
     case.platform
         .spawn()
         .spawn(async move { result_slot.set(Some(file.write_at(bytes, 0).await)) });
-    let (clock, spawn) = (case.platform.clock(), case.platform.spawn());
+    let clock = case.platform.clock();
+    let spawn = case.platform.spawn();
     let began = clock.now_us();
     let result = loop {
         // No sleep here: the loop is always ready to run, and must not starve the write.

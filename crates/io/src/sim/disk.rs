@@ -155,7 +155,8 @@ impl Disk for SimDisk {
     }
 
     async fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
-        let (old, new): (PathBuf, PathBuf) = (from.into(), to.into());
+        let old: PathBuf = from.into();
+        let new: PathBuf = to.into();
         let request =
             DiskRequest { rename_target: Some(to), ..DiskRequest::on_path(IoOp::Rename, from) };
         self.submit_atomic(request, move |state, _| {

@@ -180,7 +180,8 @@ impl Executor {
     /// Polls `future` to completion, along with every spawned task.
     pub(super) fn run<T>(&self, future: impl Future<Output = T>) -> Result<T, StopReason> {
         let _running = self.start_running();
-        let (mut future, mut output) = (pin!(future), None);
+        let mut future = pin!(future);
+        let mut output = None;
         self.run_main_task(&mut |cx| {
             let Poll::Ready(value) = future.as_mut().poll(cx) else { return Poll::Pending };
             output = Some(value);

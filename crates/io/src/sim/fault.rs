@@ -176,7 +176,9 @@ impl Fault {
     }
 
     fn matches(&self, request: &DiskRequest<'_>) -> bool {
-        let (op, path, other) = (request.op, request.path, request.rename_target);
+        let op = request.op;
+        let path = request.path;
+        let other = request.rename_target;
         let contains = |part: &str| {
             [Some(path), other].into_iter().flatten().any(|p| p.to_string_lossy().contains(part))
         };

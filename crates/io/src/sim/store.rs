@@ -110,7 +110,8 @@ impl SimStore {
         effect: impl FnOnce(&mut Objects, &str, Option<StoreFault>) -> Result<T, StoreErrorKind>
         + 'static,
     ) -> Request<T> {
-        let (inner, key) = (Rc::clone(&self.0), key.to_owned());
+        let inner = Rc::clone(&self.0);
+        let key = key.to_owned();
         let fault = (inner.fault_rule.borrow_mut())(op, &key);
         let [request_latency, reply_latency] =
             [(); 2].map(|()| Duration::from_micros(inner.rng.borrow_mut().between(50, 5_000)));

@@ -134,8 +134,9 @@ impl SimDisk {
             Some(at) => format!("{:?} of {} at {at}", request.op, request.path.display()),
             None => format!("{:?} of {}", request.op, request.path.display()),
         };
-        let (kind, handle, on_completion) =
-            (request.op, request.handle_id, Box::new(on_completion));
+        let kind = request.op;
+        let handle = request.handle_id;
+        let on_completion = Box::new(on_completion);
         let op = InFlightOp {
             kind,
             submitted_at,
@@ -156,7 +157,8 @@ impl SimDisk {
         state: &mut DiskState,
         request: &DiskRequest<'_>,
     ) -> CombinedFaultEffects {
-        let (bytes, now_us) = (request.len as u64, self.inner.executor.now_us());
+        let bytes = request.len as u64;
+        let now_us = self.inner.executor.now_us();
         let delay_us = state.random_delay_us()
             + state.limits.throttles.enqueue_and_get_delay_us(
                 request.op,
@@ -164,7 +166,8 @@ impl SimDisk {
                 bytes,
                 now_us,
             );
-        let (outcome, stalled_by) = (OpOutcome::Normal, Vec::new());
+        let outcome = OpOutcome::Normal;
+        let stalled_by = Vec::new();
         let mut plan = CombinedFaultEffects { outcome, stalled_by, delay_us, injects_panic: false };
         for (fault, effect) in state.faults.trigger_matching(request) {
             match effect {
@@ -204,7 +207,8 @@ impl SimDisk {
         request: DiskRequest<'_>,
         effect: impl FnOnce(&mut DiskState, OpCompletion) -> io::Result<T> + 'static,
     ) -> Result<T, IoError> {
-        let (op, path) = (request.op, request.path.to_path_buf());
+        let op = request.op;
+        let path = request.path.to_path_buf();
         self.submit(&request, all_or_nothing_effect(effect))
             .await
             .map_err(|e| IoError::new(op, path, e))

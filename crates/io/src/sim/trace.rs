@@ -140,7 +140,8 @@ mod tests {
 
     #[test]
     fn disk_counters_return_zero_for_the_non_disk_fetch_operation() {
-        let (trace, op) = (Trace::default(), IoOp::Fetch);
+        let trace = Trace::default();
+        let op = IoOp::Fetch;
         assert_eq!(
             (trace.submitted_count(op), trace.failed_count(op), trace.requested_bytes(op)),
             (0, 0, 0)

@@ -146,7 +146,8 @@ mod tests {
         const KEYS: u32 = 3;
         const CHANGES: u32 = 4 * KEYS;
         for sequence in 0..CHANGES.pow(4) {
-            let (mut map, mut tree) = (VecMap::new(), BTreeMap::new());
+            let mut map = VecMap::new();
+            let mut tree = BTreeMap::new();
             for step in 0..4 {
                 let change = sequence / CHANGES.pow(step) % CHANGES;
                 let key = change % KEYS;

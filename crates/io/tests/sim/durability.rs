@@ -48,7 +48,8 @@ fn the_seed_determines_the_result_of_a_power_cut() {
             file.set_len(5000).await.expect("cut");
         })
     };
-    let (first, second) = (run(), run());
+    let first = run();
+    let second = run();
     assert!(first == second, "the same seeds left other bytes");
     assert!(first.iter().collect::<BTreeSet<_>>().len() > 10, "seeds hardly differ");
 }

@@ -38,8 +38,9 @@ fn the_seed_determines_the_order_of_write_completions() {
             let seen = Rc::new(RefCell::new(Vec::new()));
             let file = Rc::new(create(platform.disk(), "/a").await);
             for at in 0..6u8 {
-                let (seen, file, disk) =
-                    (Rc::clone(&seen), Rc::clone(&file), platform.disk().clone());
+                let seen = Rc::clone(&seen);
+                let file = Rc::clone(&file);
+                let disk = platform.disk().clone();
                 platform.spawn().spawn(async move {
                     let at_byte = u64::from(at) * BLOCK as u64;
                     file.write_at(filled_buffer(&disk, 1, at), at_byte).await.expect("write");
@@ -64,7 +65,8 @@ fn the_seed_determines_which_ready_task_runs_next() {
         sim::run(seed, async |platform: sim::SimPlatform| {
             let seen = Rc::new(RefCell::new(Vec::new()));
             for task in 0..5u8 {
-                let (seen, spawn) = (Rc::clone(&seen), platform.spawn().clone());
+                let seen = Rc::clone(&seen);
+                let spawn = platform.spawn().clone();
                 platform.spawn().spawn(async move {
                     spawn.yield_now().await;
                     seen.borrow_mut().push(task);
@@ -164,9 +166,11 @@ fn a_contract_violation_is_reported_even_if_its_panic_is_caught() {
 fn a_crash_drops_program_tasks_but_not_harness_tasks() {
     for power in [true, false] {
         let sim = Sim::new(2);
-        let (program, harness) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(0)));
+        let program = Rc::new(Cell::new(0));
+        let harness = Rc::new(Cell::new(0));
         let count = |counter: &Rc<Cell<u32>>| {
-            let (counter, clock) = (Rc::clone(counter), sim.clock().clone());
+            let counter = Rc::clone(counter);
+            let clock = sim.clock().clone();
             async move {
                 loop {
                     clock.sleep(Duration::from_millis(1)).await;
@@ -198,8 +202,9 @@ fn a_task_that_cuts_the_power_is_dropped_at_its_next_yield() {
     let sim = Sim::new(2);
     let reached = Rc::new(Cell::new(0));
     sim.run(async {
-        let (disk, spawn, seen) =
-            (sim.disk().clone(), sim.platform().spawn().clone(), Rc::clone(&reached));
+        let disk = sim.disk().clone();
+        let spawn = sim.platform().spawn().clone();
+        let seen = Rc::clone(&reached);
         sim.platform().spawn().spawn(async move {
             disk.power_cut(1);
             seen.set(1);
@@ -262,7 +267,8 @@ fn runs_with_the_same_seed_are_identical() {
         sim.run(async {
             let file = Rc::new(create(sim.disk(), "/a").await);
             for at in 0..10u64 {
-                let (file, disk) = (Rc::clone(&file), sim.disk().clone());
+                let file = Rc::clone(&file);
+                let disk = sim.disk().clone();
                 sim.platform().spawn().spawn(async move {
                     let _ = file.write_at(filled_buffer(&disk, 2, 1), at * 2 * BLOCK as u64).await;
                     let _ = file.sync().await;

@@ -322,7 +322,8 @@ fn the_trace_records_submissions_and_completions_in_order() {
         let ops: Vec<IoOp> = trace.iter().map(|e| e.op).collect();
         use IoOp::{Open, Rename, Sync, SyncDir, Write};
         assert_eq!(ops, [Open, Write, Sync, SyncDir, Rename, Open, Write]);
-        let (write, sync) = (&trace[1], &trace[2]);
+        let write = &trace[1];
+        let sync = &trace[2];
         assert!(write.ended < Some(sync.begun) && Some(write.begun) < write.ended);
         assert_eq!((write.at, write.len, write.dsync), (Some(0), BLOCK, false));
         assert_eq!(trace[4].to.as_deref(), Some(Path::new("/b")));

@@ -179,7 +179,8 @@ mod tests {
 
     #[test]
     fn the_time_used_for_retention_is_zero_right_after_a_boot() {
-        let (now, year) = (1 << 50, 1 << 45);
+        let now = 1 << 50;
+        let year = 1 << 45;
         let wrong = ClockReading::initial(now + year, 5_000_000);
         assert_eq!(wrong.now_for_retention_us(), 0);
         assert_eq!(

@@ -120,8 +120,10 @@ mod tests {
     /// Queues a task that holds `value` and needs two polls, polls it `polls` times and drops it.
     /// Returns its size class.
     fn run<T: PartialEq + 'static>(value: fn() -> T, polls: usize) -> usize {
-        let (queue, polled) = (Queue::default(), Rc::new(Cell::new(0)));
-        let (held, counter) = (value(), Rc::clone(&polled));
+        let queue = Queue::default();
+        let polled = Rc::new(Cell::new(0));
+        let held = value();
+        let counter = Rc::clone(&polled);
         queue.erase_and_queue(poll_fn(move |_| {
             assert!(std::hint::black_box(&raw const held).is_aligned() && held == value());
             counter.update(|count| count + 1);

@@ -138,8 +138,8 @@ fn run_shard_on_executor<E: Executor>(
         shard.executor.shut_down(Some(handle_factory), None);
         return ShardExit::Clean;
     }
-    let (number, on_exit) =
-        (shard.setup.shard_index, Arc::clone(&shard.setup.options.on_shard_exit));
+    let number = shard.setup.shard_index;
+    let on_exit = Arc::clone(&shard.setup.options.on_shard_exit);
     let exit = run_and_shut_down(shard, main, leases);
     on_exit(number);
     exit
@@ -185,8 +185,11 @@ fn run_and_shut_down<E: Executor>(
     leases: &mut RemainingLeases,
 ) -> ShardExit {
     let PreparedShard { setup, mut executor } = shard;
-    let (runtime, handle_factory) = (setup.options.runtime, executor.take_file_handle_factory());
-    let (options, number, main) = (&setup.options, setup.shard_index, Arc::clone(main));
+    let runtime = setup.options.runtime;
+    let handle_factory = executor.take_file_handle_factory();
+    let options = &setup.options;
+    let number = setup.shard_index;
+    let main = Arc::clone(main);
     let observer = (options.io_observer)(number);
     let open_mode = (setup.uses_direct_io, setup.fast_open_dir.upgrade());
     let cpus = affinity::cpu_set_of(&setup.allowed_cpus);

@@ -47,9 +47,10 @@ impl RunningShard {
 
 impl StartingShard {
     pub(super) fn new(setup: ShardSetup, main: &ShardMain) -> Result<StartingShard, StartError> {
-        let ((ready_sender, ready), (start_signal_sender, start)) =
-            (mpsc::channel(), mpsc::channel());
-        let (shard, heartbeat) = (setup.shard_index, Arc::clone(&setup.heartbeat));
+        let (ready_sender, ready) = mpsc::channel();
+        let (start_signal_sender, start) = mpsc::channel();
+        let shard = setup.shard_index;
+        let heartbeat = Arc::clone(&setup.heartbeat);
         let name = format!("corelog-{shard}");
         let main = Arc::clone(main);
         let (exit_sender, early_exit) = mpsc::channel();
@@ -83,7 +84,8 @@ impl StartingShard {
         mut timeout: Duration,
         launch_replacement: impl Fn() -> Result<StartingShard, StartError>,
     ) -> Result<ReadyShard, StartError> {
-        let (began, mut attempt) = (Instant::now(), 1);
+        let began = Instant::now();
+        let mut attempt = 1;
         loop {
             match self.ready.recv_timeout(timeout / 4) {
                 Ok(Ok(properties)) => return Ok((self, properties)),
@@ -137,7 +139,8 @@ impl StartingShard {
 pub(super) fn all_or_cancel(
     outcomes: impl IntoIterator<Item = Result<ReadyShard, StartError>>,
 ) -> Result<Vec<ReadyShard>, StartError> {
-    let (mut ready, mut first_error) = (Vec::new(), None);
+    let mut ready = Vec::new();
+    let mut first_error = None;
     for outcome in outcomes {
         match outcome {
             Ok(shard) => ready.push(shard),
@@ -164,8 +167,8 @@ mod tests {
     fn starting_shard(
         body: impl FnOnce(mpsc::Sender<StartupResult>, mpsc::Receiver<()>) -> ShardExit + Send + 'static,
     ) -> StartingShard {
-        let ((ready_sender, ready), (start_signal_sender, start)) =
-            (mpsc::channel(), mpsc::channel());
+        let (ready_sender, ready) = mpsc::channel();
+        let (start_signal_sender, start) = mpsc::channel();
         let thread = thread::spawn(move || body(ready_sender, start));
         let thread = RunningShard { thread, early_exit: mpsc::channel().1.into() };
         StartingShard {

@@ -215,7 +215,8 @@ impl ShardThreads {
             .zip(&setups)
             .map(|(shard, setup)| shard?.wait_until_ready_or_relaunch(|| launch(setup)));
         let ready = starting_shard::all_or_cancel(outcomes)?;
-        let (mut shards, mut shard_properties) = (Vec::new(), Vec::new());
+        let mut shards = Vec::new();
+        let mut shard_properties = Vec::new();
         for (shard, facts) in ready {
             shard_properties.push(facts);
             shards.push(shard.signal_start()?);

@@ -238,8 +238,8 @@ impl RealDisk {
         path: &Path,
         job: impl FnOnce(&KnownDirs, &Path) -> Result<T, IoError> + Send + 'static,
     ) -> Result<T, IoError> {
-        let (threads, known) =
-            (self.io.volumes.file_threads_for(path), self.io.volumes.known_dirs.clone());
+        let threads = self.io.volumes.file_threads_for(path);
+        let known = self.io.volumes.known_dirs.clone();
         let job: FileJob<T> = Box::new(move |path| job(&known, path));
         let work = threads.run_io(op, path, job);
         boxed(self.run_and_record_latency(op, path, work)).await
@@ -247,7 +247,8 @@ impl RealDisk {
 
     /// The body of [`Disk::open`].
     async fn open_file(&self, path: &Path, open_options: Open) -> Result<RealFile, IoError> {
-        let (direct, volumes) = (self.io.uses_direct_io, &self.io.volumes);
+        let direct = self.io.uses_direct_io;
+        let volumes = &self.io.volumes;
         let flags = Open { dsync: volumes.options.opens_with_dsync(open_options), ..open_options };
         let opening = async {
             let fast_open_dir = self.io.fast_open_dir.borrow().clone();
@@ -256,8 +257,8 @@ impl RealDisk {
             {
                 return opened.map(|opened| (opened, None));
             }
-            let (primary_device, ops) =
-                (volumes.data_dir_device, volumes.data_dir_volume.file_threads.clone());
+            let primary_device = volumes.data_dir_device;
+            let ops = volumes.data_dir_volume.file_threads.clone();
             let known = volumes.known_dirs.clone();
             let open = move |path: &Path| {
                 let (fd, stat) = fileops::open_and_stat(&known, path, flags, direct)?;
@@ -348,7 +349,8 @@ impl Disk for RealDisk {
     /// and would make an idle engine appear to be doing I/O.
     async fn look_up(&self, paths: Vec<PathBuf>) -> Vec<Lookup> {
         let Some(first) = paths.first() else { return Vec::new() };
-        let (ops, count) = (self.io.volumes.file_threads_for(first), paths.len());
+        let ops = self.io.volumes.file_threads_for(first);
+        let count = paths.len();
         let found = ops
             .run(move || paths.iter().map(|path| file_identity::look_up_file_id(path)).collect());
         found.await.unwrap_or_else(|_| vec![Lookup::Unknown; count])

@@ -65,7 +65,8 @@ impl FastOpenDir {
         let (parent, name) = path.parent().zip(path.file_name())?;
         let below = parent.strip_prefix(&self.path).ok()?;
         let below = if below.as_os_str().is_empty() { Path::new(".") } else { below };
-        let (resolve, mode) = (ResolveFlags::CACHED | ResolveFlags::NO_XDEV, Mode::empty());
+        let resolve = ResolveFlags::CACHED | ResolveFlags::NO_XDEV;
+        let mode = Mode::empty();
         let dir = rustix::fs::openat2(&self.dir, below, DIRECTORY_FLAGS, mode, resolve).ok();
         let dir = dir.filter(|dir| self.known_dirs.is_proven(parent, dir.as_fd()))?;
         let fd =

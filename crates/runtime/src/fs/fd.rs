@@ -17,7 +17,8 @@ pub(crate) async fn run_on_file_thread_with_fd<T: Send + 'static>(
     job: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let number = op_guard.handle().as_fd().as_raw_fd();
-    let (runtime, ops) = (op_guard.shard_io().runtime, op_guard.volume().file_threads.clone());
+    let runtime = op_guard.shard_io().runtime;
+    let ops = op_guard.volume().file_threads.clone();
     let task = async move {
         let job = move || {
             // SAFETY: `number` is the descriptor of the file that `op_guard` keeps open, and this

@@ -78,7 +78,8 @@ impl RealFile {
         len_at_open: u64,
     ) -> RealFile {
         let known_len = Cell::new((open_options.lock || open_options.short).then_some(len_at_open));
-        let (in_flight, len_at_open) = (InFlightCounter::default(), Cell::new(Some(len_at_open)));
+        let in_flight = InFlightCounter::default();
+        let len_at_open = Cell::new(Some(len_at_open));
         let file = OpenFile {
             handle: Some(handle),
             path: path.into(),
@@ -120,9 +121,11 @@ impl RealFile {
             failed(io::Error::other("an operation started while the file was closing"))
         })?;
         let handle = file.handle.take().expect("only the last owner takes it");
-        let (shard, volume) = (Rc::clone(&file.shard_io), Rc::clone(&file.volume));
-        let (runtime, open_options, guard) =
-            (shard.runtime, file.open_options, shard.in_flight.begin());
+        let shard = Rc::clone(&file.shard_io);
+        let volume = Rc::clone(&file.volume);
+        let runtime = shard.runtime;
+        let open_options = file.open_options;
+        let guard = shard.in_flight.begin();
         let closing = async move {
             let closed = boxed(close_idle_file(&shard, &volume, handle, open_options)).await;
             drop(guard);
@@ -161,9 +164,11 @@ impl Drop for OpenFile {
             // glommio does that when its executor runs once more.
             return;
         }
-        let (runtime, shard) = (self.shard_io.runtime, Rc::clone(&self.shard_io));
-        let (volume, open_options, guard) =
-            (Rc::clone(&self.volume), self.open_options, shard.in_flight.begin());
+        let runtime = self.shard_io.runtime;
+        let shard = Rc::clone(&self.shard_io);
+        let volume = Rc::clone(&self.volume);
+        let open_options = self.open_options;
+        let guard = shard.in_flight.begin();
         let closing = async move {
             // There is no caller to report an error to.
             let _ = boxed(close_idle_file(&shard, &volume, handle, open_options)).await;
@@ -267,7 +272,8 @@ impl File for RealFile {
         at: u64,
         then: impl FnOnce(Result<(), IoError>) + 'static,
     ) {
-        let (file, path) = (Rc::clone(self), Rc::clone(&self.file.path));
+        let file = Rc::clone(self);
+        let path = Rc::clone(&self.file.path);
         let failed = move |source| IoError::new(IoOp::Write, &path, source).at(at);
         let begun =
             check_block_alignment(at, bytes.as_ref().len()).and_then(|()| self.begin_operation());
@@ -392,7 +398,8 @@ fn len_by_descriptor(fd: BorrowedFd<'_>) -> io::Result<u64> {
 
 impl FileOpGuard {
     fn begin(file: Rc<OpenFile>) -> io::Result<FileOpGuard> {
-        let (file_guard, shard_guard) = (file.in_flight.begin(), file.shard_io.begin_operation()?);
+        let file_guard = file.in_flight.begin();
+        let shard_guard = file.shard_io.begin_operation()?;
         Ok(FileOpGuard {
             file,
             _file_in_flight_guard: file_guard,

@@ -81,7 +81,8 @@ mod tests {
     #[test]
     fn wait_idle_completes_when_the_last_operation_ends() {
         let counter = InFlightCounter::default();
-        let (one, two) = (counter.begin(), counter.begin());
+        let one = counter.begin();
+        let two = counter.begin();
         let mut idle = pin!(counter.wait_idle());
         let mut cx = Context::from_waker(Waker::noop());
         assert!(idle.as_mut().poll(&mut cx).is_pending());

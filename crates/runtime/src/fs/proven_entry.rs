@@ -35,7 +35,8 @@ impl ProvenEntry {
 
     /// Opens the file, and creates it with `mode` if `flags` say so.
     pub fn open(mut self, flags: OFlags, mode: u32) -> io::Result<OwnedFd> {
-        let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::from_raw_mode(mode));
+        let flags = flags | OFlags::CLOEXEC;
+        let mode = Mode::from_raw_mode(mode);
         let (dir, name) = self.dir_and_name();
         match retry_on_eintr(|| rustix::fs::openat(dir, name, flags, mode)) {
             // The directory has taken the last descriptor.
@@ -60,13 +61,15 @@ impl ProvenEntry {
 
     /// Creates `link` as another name of this file.
     pub fn hard_link(self, link: ProvenEntry) -> io::Result<()> {
-        let ((dir, name), (link_dir, link_name)) = (self.dir_and_name(), link.dir_and_name());
+        let (dir, name) = self.dir_and_name();
+        let (link_dir, link_name) = link.dir_and_name();
         Ok(rustix::fs::linkat(dir, name, link_dir, link_name, AtFlags::empty())?)
     }
 
     /// Renames the entry, replacing a file or an empty directory at `to`.
     pub fn rename(self, to: ProvenEntry) -> io::Result<()> {
-        let ((dir, name), (to_dir, to_name)) = (self.dir_and_name(), to.dir_and_name());
+        let (dir, name) = self.dir_and_name();
+        let (to_dir, to_name) = to.dir_and_name();
         rustix::fs::renameat(dir, name, to_dir, to_name)?;
         [self, to].iter().for_each(|entry| entry.known.forget(&entry.path));
         Ok(())

@@ -35,7 +35,8 @@ pub(crate) async fn read_all<R: AsRef<[u8]>>(
     once: impl AsyncFn(u64, usize) -> io::Result<R>,
 ) -> io::Result<FullReadData<R>> {
     let first = read_with_retries(&once, at, len).await?;
-    let (mut joined, mut false_ends) = (Vec::new(), 0);
+    let mut joined = Vec::new();
+    let mut false_ends = 0;
     // Each pass adds at least one byte or counts a false end, so the loop is bounded.
     loop {
         let done = joined.len().max(first.as_ref().len());
@@ -88,7 +89,8 @@ pub(crate) async fn write_all(
     len: usize,
     once: impl AsyncFn(usize) -> io::Result<usize>,
 ) -> io::Result<()> {
-    let (mut done, mut last) = (0, None);
+    let mut done = 0;
+    let mut last = None;
     for _ in 0..IO_ATTEMPTS_MAX {
         match once(done).await {
             // Count whole blocks only. A partly written block is written again.
@@ -149,7 +151,8 @@ mod tests {
         limits: &[usize],
         known: Option<u64>,
     ) -> (usize, FullReadData<Vec<u8>>) {
-        let (file, calls) = (file_contents(size), RefCell::new(0));
+        let file = file_contents(size);
+        let calls = RefCell::new(0);
         let once = async |at: u64, len: usize| {
             let limit = limits.get(*calls.borrow()).copied();
             *calls.borrow_mut() += 1;
@@ -279,7 +282,8 @@ mod tests {
 
     #[test]
     fn a_known_file_length_saves_the_read_that_confirms_eof() {
-        let (size, known) = (2 * BLOCK_LEN + 7, Some(2 * BLOCK_LEN as u64 + 7));
+        let size = 2 * BLOCK_LEN + 7;
+        let known = Some(2 * BLOCK_LEN as u64 + 7);
         assert_eq!(
             read_scripted_and_count_calls(size, 4 * BLOCK_LEN, &[], known),
             (1, FullReadData::FromOneCall(file_contents(size)))

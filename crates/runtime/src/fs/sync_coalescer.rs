@@ -33,8 +33,8 @@ impl SyncCoalescer {
         let is_synced = || self.last_completed_sync_number.get() > begun_before;
         self.in_flight.wait_until(|| is_synced() || self.in_flight.count() == 0).await;
         if !is_synced() {
-            let (_guard, number) =
-                (self.in_flight.begin(), self.last_started_sync_number.get() + 1);
+            let _guard = self.in_flight.begin();
+            let number = self.last_started_sync_number.get() + 1;
             self.last_started_sync_number.set(number);
             if let Err(error) = sync().await {
                 self.last_failed_sync_and_errno
@@ -61,8 +61,9 @@ mod tests {
     #[test]
     fn writes_share_a_sync_whose_failure_fails_all_writes_in_flight() {
         for errno in [None, Some(libc::ENOSPC)] {
-            let (shared, syncs, outcome) =
-                (SyncCoalescer::default(), Cell::new(0), Cell::new(None));
+            let shared = SyncCoalescer::default();
+            let syncs = Cell::new(0);
+            let outcome = Cell::new(None);
             let sync = async || {
                 syncs.set(syncs.get() + 1);
                 poll_fn(|_| outcome.take().map_or(Poll::Pending, Poll::Ready)).await

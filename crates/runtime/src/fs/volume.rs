@@ -88,8 +88,8 @@ impl Volumes {
         path: &Path,
         other: Option<(FileSystem, FileThreadsHandle)>,
     ) -> Rc<Volume> {
-        let (dir, mut directories) =
-            (path.parent().unwrap_or(path), self.volumes_by_directory.borrow_mut());
+        let dir = path.parent().unwrap_or(path);
+        let mut directories = self.volumes_by_directory.borrow_mut();
         let Some((FileSystem { device, kind }, ops)) = other else {
             if !directories.is_empty() {
                 directories.remove(dir);

@@ -36,7 +36,8 @@ pub(super) fn prepare_buffer_pool(
     let is_adjacent =
         |pair: &[DmaBuffer]| pair[0].as_ptr().wrapping_add(pair[0].len()) == pair[1].as_ptr();
     assert!(parts.windows(2).all(is_adjacent), "glommio's pool has an unknown layout");
-    let (start, usable) = (parts[0].as_mut_ptr(), sizes.clone().sum::<usize>());
+    let start = parts[0].as_mut_ptr();
+    let usable = sizes.clone().sum::<usize>();
     // SAFETY: the buffers in `parts` own the whole range (they are adjacent, as asserted above),
     // and their contents are not needed.
     let pages = unsafe { huge_pages::request_huge_pages(start, usable, huge) };

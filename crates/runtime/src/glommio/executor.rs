@@ -54,7 +54,8 @@ impl Executor for GlommioExecutor {
             result => result,
         };
         let executor = executor.map_err(StartError::Executor)?;
-        let (options, heartbeat) = (&setup.options, Arc::clone(&setup.heartbeat));
+        let options = &setup.options;
+        let heartbeat = Arc::clone(&setup.heartbeat);
         let interrupter = IoUringWaitInterrupter::for_this_thread();
         heartbeat.set_waker(&Arc::clone(&interrupter).into());
         heartbeat.begin_startup_wait(&interrupter);

@@ -34,7 +34,8 @@ pub(crate) async fn yield_until_io_polled() {
     // timer that is already due at its first poll completes without an iteration, so a delayed
     // thread retries with a longer one.
     let mut wait = Duration::from_micros(1);
-    let (mut timer, mut is_armed) = (Timer::new(wait), false);
+    let mut timer = Timer::new(wait);
+    let mut is_armed = false;
     poll_fn(|cx| {
         while Pin::new(&mut timer).poll(cx).is_ready() {
             if is_armed {

@@ -211,7 +211,8 @@ mod tests {
     }
 
     fn executor_with_wake_counter() -> (WatchedExecutor, Arc<WakeCounter>) {
-        let (heartbeat, woken) = (Arc::new(Heartbeat::default()), Arc::new(WakeCounter::default()));
+        let heartbeat = Arc::new(Heartbeat::default());
+        let woken = Arc::new(WakeCounter::default());
         heartbeat.set_waker(&Waker::from(Arc::clone(&woken)));
         (WatchedExecutor { heartbeat, beats_at_last_check: 0, checks_since_last_beat: 0 }, woken)
     }
@@ -277,7 +278,8 @@ mod tests {
     #[test]
     fn the_watchdog_thread_wakes_stalled_executors_and_stops_on_drop() {
         let watchdog = Watchdog::start().unwrap();
-        let (heartbeat, woken) = (watchdog.add_heartbeat(), Arc::new(WakeCounter::default()));
+        let heartbeat = watchdog.add_heartbeat();
+        let woken = Arc::new(WakeCounter::default());
         heartbeat.set_waker(&Waker::from(Arc::clone(&woken)));
         until("a wake", || woken.0.load(Ordering::Relaxed), |wakes| *wakes > 0);
         drop(watchdog);

@@ -84,7 +84,8 @@ impl BufferAllocator {
         match (self, data) {
             _ if len == 0 => RealBytes::new(&[], BytesOwner::Empty),
             (_, ReadData::Glommio(result)) => {
-                let (start, charge) = (NonNull::from(&*result).cast(), Rc::new(charge));
+                let start = NonNull::from(&*result).cast();
+                let charge = Rc::new(charge);
                 RealBytes { start, len, owner: BytesOwner::GlommioRead { result, charge } }
             }
             (BufferAllocator::Ring(spares), ReadData::Ring(buffer, _)) => {

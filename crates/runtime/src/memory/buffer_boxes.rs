@@ -90,7 +90,8 @@ impl<M: NativeBuffer> BufferBoxPool<M> {
 
     /// Puts `data` into a box, charged to `charge`.
     pub(crate) fn wrap(self: &Rc<Self>, data: M, charge: BudgetCharge) -> SharedBuffer<M> {
-        let (len, spare) = (data.bytes().len(), self.spare_boxes.borrow_mut().pop());
+        let len = data.bytes().len();
+        let spare = self.spare_boxes.borrow_mut().pop();
         let boxed = match spare {
             Some(spare) => self.put_buffer_in_spare_box(spare, data),
             None => Rc::new(BufferBox { data: Rc::new(data), in_use: None }),

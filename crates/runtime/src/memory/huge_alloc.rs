@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn pools_stay_huge_page_aligned_and_keep_their_contents_across_realloc() {
-        let (small, pool) = (layout(4096, 4096), layout(huge_page_bytes() + (1 << 20), 4096));
+        let small = layout(4096, 4096);
+        let pool = layout(huge_page_bytes() + (1 << 20), 4096);
         // SAFETY: each pointer is passed with the layout that it was allocated with, and only
         // initialised bytes are read.
         unsafe {

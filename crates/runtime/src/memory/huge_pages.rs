@@ -57,7 +57,8 @@ pub(crate) unsafe fn request_huge_pages(start: *mut u8, len: usize, wanted: bool
             SmallBecause::NotWanted
         });
     }
-    let (first, len) = (start.wrapping_add(skipped), (len - skipped) / page * page);
+    let first = start.wrapping_add(skipped);
+    let len = (len - skipped) / page * page;
     let setting = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
     // SAFETY: `first` and `len` describe a part of the range that the caller owns, and the advice
     // does not change its contents.

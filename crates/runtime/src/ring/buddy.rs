@@ -125,7 +125,8 @@ mod tests {
     #[test]
     fn random_allocations_never_overlap_or_leak_blocks() {
         let mut buddy = BuddyAllocator::new(300);
-        let (mut taken, mut owner) = (Vec::new(), vec![false; 300]);
+        let mut taken = Vec::new();
+        let mut owner = vec![false; 300];
         let mut rng = fastrand::Rng::with_seed(7);
         for _ in 0..20_000 {
             let pick = rng.usize(..);

@@ -52,7 +52,8 @@ impl LocalExecutorState {
     /// Returns the next task to run. Tasks woken by other threads alternate with local ones,
     /// because those threads are waiting for a response.
     fn next_task(&self) -> Option<ReadyTask> {
-        let (mut first, mut second) = (&self.remotely_woken_tasks, &self.run_queue);
+        let mut first = &self.remotely_woken_tasks;
+        let mut second = &self.run_queue;
         if self.task_polls.get() % 2 == 1 {
             mem::swap(&mut first, &mut second);
         }
@@ -123,7 +124,8 @@ impl LocalExecutorState {
         let has_changed =
             self.ops_in_flight_when_last_idle.replace(Some(in_flight)) != Some(in_flight);
         let expected = polling.event_to_busy_poll_for(in_flight, has_changed);
-        let (timer, is_submitted) = (self.timers.next_deadline(), Cell::new(false));
+        let timer = self.timers.next_deadline();
+        let is_submitted = Cell::new(false);
         let has_work = || {
             // Submit pending I/O on the first check of the busy-poll, and not earlier. If there is
             // no busy-poll, the loop saves a system call by submitting and sleeping in one.

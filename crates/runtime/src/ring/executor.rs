@@ -161,7 +161,8 @@ impl Executor {
             remote_wakes: Arc::clone(&local.remote_wakes),
         });
         let waker = Waker::from(Arc::clone(&woken));
-        let (mut main, mut cx) = (pin!(main), Context::from_waker(&waker));
+        let mut main = pin!(main);
+        let mut cx = Context::from_waker(&waker);
         let output = loop {
             local.begin_iteration();
             if woken.is_woken.swap(false, Ordering::Acquire)

@@ -57,8 +57,8 @@ impl File {
         len: usize,
     ) -> (io::Result<usize>, Buffer) {
         assert!(len <= buffer.len(), "a read of {len} bytes to {buffer:?}");
-        let (memory, fixed_index) =
-            (buffer.memory().pointer(), buffer.memory().registered_buffer_index());
+        let memory = buffer.memory().pointer();
+        let fixed_index = buffer.memory().registered_buffer_index();
         let read = FileOperation::Read(ReadWriteArgs {
             buffer_ptr: memory,
             len: capped_transfer_len(len),
@@ -90,8 +90,8 @@ impl File {
     ) -> io::Result<usize> {
         assert!(from < bytes.len(), "a write from {from} of {bytes:?}");
         let memory = bytes.memory().pointer().wrapping_add(from);
-        let (len, fixed_index) =
-            (capped_transfer_len(bytes.len() - from), bytes.memory().registered_buffer_index());
+        let len = capped_transfer_len(bytes.len() - from);
+        let fixed_index = bytes.memory().registered_buffer_index();
         let write = FileOperation::Write(
             ReadWriteArgs {
                 buffer_ptr: memory,
@@ -101,7 +101,8 @@ impl File {
             },
             with_dsync,
         );
-        let (bytes, file) = (Some(Rc::clone(bytes)), Rc::clone(&self.inner));
+        let bytes = Some(Rc::clone(bytes));
+        let file = Rc::clone(&self.inner);
         // SAFETY: the request refers only to the bytes and the file that the `OpResources` hold.
         unsafe {
             self.submit_and_wait(

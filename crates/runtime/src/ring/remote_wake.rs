@@ -51,7 +51,8 @@ impl RemoteWakeQueue {
         let mut head = self.head.load(Ordering::Relaxed);
         loop {
             task.metadata().0.store(head, Ordering::Relaxed);
-            let (new, release) = (raw.as_ptr(), Ordering::Release);
+            let new = raw.as_ptr();
+            let release = Ordering::Release;
             // Once the exchange succeeds, the event loop owns the task, so it must not be touched
             // again here.
             match self.head.compare_exchange_weak(head, new, release, Ordering::Relaxed) {

@@ -48,7 +48,8 @@ fn a_task_can_complete_while_another_thread_drops_its_waker() {
             }
         });
         for at in 1..=race_attempt_count() {
-            let (waker_sender, ending) = (waker_sender.clone(), Arc::clone(&ending));
+            let waker_sender = waker_sender.clone();
+            let ending = Arc::clone(&ending);
             let mut handed = false;
             let task = poll_fn(move |cx| {
                 if handed {

@@ -131,7 +131,8 @@ fn leases_outstanding_at_shutdown_stay_readable_and_are_freed_when_they_return()
         let path = dir.join("file");
         std::fs::write(&path, pattern_bytes(BLOCK, 9)).expect("write");
         let main = shard_main_from(move |_, platform| {
-            let (taken, path) = (Arc::clone(&taken), path.clone());
+            let taken = Arc::clone(&taken);
+            let path = path.clone();
             async move {
                 let disk = platform.disk();
                 let file = disk.open(&path, Open::default()).await.expect("open");

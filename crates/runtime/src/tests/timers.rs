@@ -16,12 +16,14 @@ fn sleeps_complete_in_deadline_order_and_never_early() {
     run_on_shard("sleeps", |platform, _| async move {
         let ended = Rc::new(RefCell::new(Vec::new()));
         let tasks = [30, 10, 20, 10].map(Duration::from_millis).map(|time| {
-            let (clock, ended, (end, task)) =
-                (platform.clock().clone(), Rc::clone(&ended), oneshot::channel());
+            let clock = platform.clock().clone();
+            let ended = Rc::clone(&ended);
+            let (end, task) = oneshot::channel();
             platform.spawn().spawn(async move {
                 // A sleep starts at its first poll, so its deadline is between `earliest` and
                 // `latest`.
-                let (earliest, mut latest) = (Instant::now() + time, None);
+                let earliest = Instant::now() + time;
+                let mut latest = None;
                 let mut sleep = pin!(clock.sleep(time));
                 poll_fn(|cx| {
                     let polled = sleep.as_mut().poll(cx);

@@ -260,7 +260,8 @@ impl Client {
         partition: PartitionId,
         count: u32,
     ) -> Call<Trimmed, ControlError> {
-        let (handle, client) = (self.shards.owner_handle(partition), Some(&self.budget));
+        let handle = self.shards.owner_handle(partition);
+        let client = Some(&self.budget);
         handle.call(&handle.trim_replies, client, &MailboxRoute, |reply| {
             Request::PartitionOp(
                 partition,
@@ -295,7 +296,8 @@ impl Client {
         batch: UnsentBatch,
         ack: Ack,
     ) -> Submission {
-        let (handle, epoch) = (self.shards.owner_handle(partition), self.deletion_epoch(route));
+        let handle = self.shards.owner_handle(partition);
+        let epoch = self.deletion_epoch(route);
         // Reserve capacity before verifying the batch, so that an overloaded engine does not verify
         // batches that it will refuse.
         let waiting = handle.append_replies.budget().waiters.reserved_capacity().requests;
@@ -328,7 +330,8 @@ impl Client {
         id: PartitionId,
         ack: Ack,
     ) -> FlushCall {
-        let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
+        let handle = self.shards.owner_handle(id);
+        let client = Some(&self.budget);
         handle.call(&handle.flush_replies, client, route, |reply| {
             Request::PartitionOp(id, self.deletion_epoch(route), PartitionOp::Flush { ack, reply })
         })
@@ -373,7 +376,8 @@ impl Client {
         offset: Option<u64>,
         ack: Ack,
     ) -> Call<(), OffsetError> {
-        let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
+        let handle = self.shards.owner_handle(id);
+        let client = Some(&self.budget);
         handle.call(&handle.store_offset_replies, client, route, |reply| {
             Request::PartitionOp(
                 id,
@@ -389,7 +393,8 @@ impl Client {
         id: PartitionId,
         consumer: ConsumerKey,
     ) -> Call<Option<u64>, OffsetError> {
-        let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
+        let handle = self.shards.owner_handle(id);
+        let client = Some(&self.budget);
         handle.call(&handle.get_offset_replies, client, route, |reply| {
             Request::PartitionOp(
                 id,
@@ -404,7 +409,8 @@ impl Client {
         route: &impl RequestRoute,
         id: PartitionId,
     ) -> WatermarksCall {
-        let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
+        let handle = self.shards.owner_handle(id);
+        let client = Some(&self.budget);
         handle.call(&handle.watermark_replies, client, route, |reply| {
             Request::PartitionOp(id, self.deletion_epoch(route), PartitionOp::Watermarks { reply })
         })

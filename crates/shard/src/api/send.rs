@@ -110,7 +110,8 @@ impl Client {
         mut batch: UnsentBatch,
         ack: Ack,
     ) -> SendResult {
-        let (handle, len) = (self.shards().owner_handle(partition), batch.len());
+        let handle = self.shards().owner_handle(partition);
+        let len = batch.len();
         let is_direct = route.bypasses_mailbox(handle);
         let wait = || {
             reserve_append_capacity(Arc::clone(&self.budget), Arc::clone(handle), len, is_direct)
@@ -118,7 +119,8 @@ impl Client {
         loop {
             let (_tickets, call_and_reply) =
                 handle.watchdog.acquire(wait).await.ok_or(Unavailable::Closed)??;
-            let (admitted, epoch) = (batch.verify(&handle.scratch)?, self.deletion_epoch(route));
+            let admitted = batch.verify(&handle.scratch)?;
+            let epoch = self.deletion_epoch(route);
             match continue_if_busy(deliver_append(
                 route,
                 handle,
@@ -145,7 +147,8 @@ async fn reserve_append_capacity(
     len: usize,
     is_direct: bool,
 ) -> Result<([Ticket; 2], CallAndReply<Appended, AppendError>), Unavailable> {
-    let (appends, turn) = (&handle.append_replies, client.send_queue(handle.index).join(0));
+    let appends = &handle.append_replies;
+    let turn = client.send_queue(handle.index).join(0);
     turn.wait_for_turn_and_acquire(|| Some(())).await;
     let mut charge = Some(client.acquire(handle.index, len).await);
     let ticket = appends.budget().waiters.join(len);

@@ -66,7 +66,8 @@ impl Budget {
     /// Whether a new request of `bytes` would exceed a limit, counting both in-flight and waiting
     /// requests.
     fn is_full_for(&self, bytes: usize) -> bool {
-        let (reserved, in_flight) = (self.waiters.reserved_capacity(), self.in_flight());
+        let reserved = self.waiters.reserved_capacity();
+        let in_flight = self.in_flight();
         let used = in_flight.bytes.saturating_add(reserved.bytes);
         in_flight.requests + reserved.requests >= self.requests_max
             || (used > 0 && used.saturating_add(bytes) > self.bytes_max)
@@ -197,7 +198,8 @@ mod tests {
 
     #[test]
     fn a_permit_charges_both_the_shard_and_the_client_budget_or_neither() {
-        let (shard, client) = (Arc::new(Budget::new(1, 100)), ClientBudget::new(9, 900, 1));
+        let shard = Arc::new(Budget::new(1, 100));
+        let client = ClientBudget::new(9, 900, 1);
         let permit = Permit::take(&shard, Some((&client, 0)), 70).unwrap();
         assert_eq!(
             (shard.in_flight(), client.in_flight()),

@@ -113,7 +113,8 @@ impl ClientBudget {
         reserved: ReservedCapacity,
     ) -> Option<ClientPermit> {
         let index = shard & (self.shard_shares.len() - 1);
-        let (share, bytes) = (&self.shard_shares[index], len.min(self.bytes_max));
+        let share = &self.shard_shares[index];
+        let bytes = len.min(self.bytes_max);
         if !self.try_take_from_share(index, 1, reserved.requests, |share| &share.available_requests)
         {
             return None;
@@ -173,7 +174,8 @@ impl ClientBudget {
             return true;
         }
         let _transfer = self.rebalance_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut gathered, needed) = (own.swap(0, SeqCst), amount + reserved);
+        let mut gathered = own.swap(0, SeqCst);
+        let needed = amount + reserved;
         if gathered < needed {
             self.is_rebalancing.store(true, SeqCst);
             for share in self.shard_shares[index..].iter().chain(&self.shard_shares[..index]) {
@@ -254,7 +256,8 @@ mod tests {
     #[test]
     fn concurrent_requests_are_refused_only_above_the_limit() {
         for threads in [3, 6] {
-            let (budget, held) = (ClientBudget::new(3, 30, 8), AtomicUsize::new(0));
+            let budget = ClientBudget::new(3, 30, 8);
+            let held = AtomicUsize::new(0);
             let work = || {
                 for shard in 0..50_000 {
                     let Some(_charge) = budget.take(shard, 10) else {

@@ -448,7 +448,8 @@ impl ShardHandle {
             poll_cancellation_callback(sender.clone(), Arc::clone(&has_missed_cancellation));
         let wake_queue = RemoteWakeQueue::new(limits.mailbox_requests, inbox.sleep_state());
         let is_watchdog_due = Arc::new(AtomicBool::new(false));
-        let (is_due, sleep) = (Arc::clone(&is_watchdog_due), inbox.sleep_state());
+        let is_due = Arc::clone(&is_watchdog_due);
+        let sleep = inbox.sleep_state();
         let watchdog = Watchdog::new(move |_| {
             is_due.store(true, Ordering::Relaxed);
             sleep.wake_if_sleeping();

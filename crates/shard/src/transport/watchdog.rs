@@ -59,7 +59,8 @@ impl Watchdog {
     where
         F: Future + Send + 'static,
     {
-        let (mut output, mut grace) = (None, 1);
+        let mut output = None;
+        let mut grace = 1;
         while output.is_none() && !self.lock().is_closed {
             output = self
                 .poll_unless_revoked(Box::pin(wait()), grace, |wait, cx| wait.as_mut().poll(cx))
@@ -137,7 +138,9 @@ impl Watchdog {
     /// Drops the resources of futures whose grace period has expired. Breaks if no further tick is
     /// needed.
     fn expire_futures(&self) -> ControlFlow<()> {
-        let (mut state, mut overdue, mut others) = (self.lock(), Vec::new(), Vec::new());
+        let mut state = self.lock();
+        let mut overdue = Vec::new();
+        let mut others = Vec::new();
         for (id, entry) in
             state.futures_by_id.iter_mut().filter(|(_, entry)| entry.waiter.is_none())
         {

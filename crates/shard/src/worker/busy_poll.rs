@@ -12,8 +12,8 @@ use crate::worker::shard::{DiskBytesOf, Shard, ShardState};
 impl<P: Platform, L: Lend<DiskBytesOf<P>>> Shard<P, L> {
     /// Lets this shard, and a thread that blocks on it, busy-poll briefly before they sleep.
     pub fn poll_before_sleeping(&self, scheduler: Scheduler) {
-        let (handle, polling) =
-            (&self.state.endpoint.handle, Arc::new(BusyPollState::new(scheduler)));
+        let handle = &self.state.endpoint.handle;
+        let polling = Arc::new(BusyPollState::new(scheduler));
         for cell in [
             &handle.append_replies.busy_poll,
             &handle.flush_replies.busy_poll,

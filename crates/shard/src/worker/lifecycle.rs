@@ -78,9 +78,11 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     ) -> Vec<(PartitionId, Result<OpenReport, ControlError>)> {
         let count = partitions.len();
         let done = Rc::new(RefCell::new(Vec::with_capacity(count)));
-        let (state, results) = (Rc::clone(self), Rc::clone(&done));
+        let state = Rc::clone(self);
+        let results = Rc::clone(&done);
         self.for_each_concurrently(partitions.into_iter().enumerate(), move |(number, request)| {
-            let (state, results) = (Rc::clone(&state), Rc::clone(&results));
+            let state = Rc::clone(&state);
+            let results = Rc::clone(&results);
             async move {
                 let (id, location, config) = request;
                 let begun = state.partitions.borrow_mut().begin_opening(id);
@@ -107,11 +109,14 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         work: impl Fn(T) -> F + 'static,
     ) {
         let items: VecDeque<T> = items.collect();
-        let (workers, group) =
-            (self.endpoint.limits.openings.clamp(1, items.len().max(1)), TaskCounter::default());
-        let (items, work) = (Rc::new(RefCell::new(items)), Rc::new(work));
+        let workers = self.endpoint.limits.openings.clamp(1, items.len().max(1));
+        let group = TaskCounter::default();
+        let items = Rc::new(RefCell::new(items));
+        let work = Rc::new(work);
         for _ in 0..workers {
-            let (items, work, running) = (Rc::clone(&items), Rc::clone(&work), group.track_task());
+            let items = Rc::clone(&items);
+            let work = Rc::clone(&work);
+            let running = group.track_task();
             self.spawn(async move {
                 loop {
                     let next = items.borrow_mut().pop_front();
@@ -271,11 +276,13 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     }
 
     async fn close_all_partitions(self: &Rc<Self>, report: &Rc<RefCell<CloseReport>>) {
-        let (state, results) = (Rc::clone(self), Rc::clone(report));
+        let state = Rc::clone(self);
+        let results = Rc::clone(report);
         let open: Vec<_> =
             self.partitions.borrow().open_partitions().into_iter().map(|(id, _)| id).collect();
         self.for_each_concurrently(open.into_iter(), move |id| {
-            let (state, results) = (Rc::clone(&state), Rc::clone(&results));
+            let state = Rc::clone(&state);
+            let results = Rc::clone(&results);
             async move {
                 state.held_requests.released(id).await;
                 let begun = state.partitions.borrow_mut().begin_closing(id);

@@ -30,8 +30,8 @@ impl LongPolls {
         reply: &ReplySender<V, E>,
         work: impl Future<Output = T>,
     ) -> Option<T> {
-        let (mut work, entry) =
-            (pin!(work), WakerRegistration { long_polls: self, reply_slot: reply.slot() });
+        let mut work = pin!(work);
+        let entry = WakerRegistration { long_polls: self, reply_slot: reply.slot() };
         let done = poll_fn(|cx| {
             if let Poll::Ready(done) = work.as_mut().poll(cx) {
                 return Poll::Ready(Some(done));

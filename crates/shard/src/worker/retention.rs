@@ -50,7 +50,8 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
         }
         // The task must not keep the shard alive or delay its shutdown. It therefore holds a weak
         // reference, and bypasses `ShardState::spawn`, whose tasks a shutdown waits for.
-        let (state, platform) = (Rc::downgrade(self), self.platform().clone());
+        let state = Rc::downgrade(self);
+        let platform = self.platform().clone();
         self.platform().spawn().spawn(async move {
             loop {
                 platform.clock().sleep(PASS_INTERVAL).await;

@@ -261,7 +261,8 @@ impl<P: Platform, L> ShardState<P, L> {
             // Clearing the flag cannot lose a request, because it is not set again until the
             // watchdog task spawned below has ended.
             is_watchdog_due.store(false, Ordering::Relaxed);
-            let (watchdog, platform) = (Arc::clone(watchdog), self.platform().clone());
+            let watchdog = Arc::clone(watchdog);
+            let platform = self.platform().clone();
             let run = async move { watchdog.run(|tick| platform.clock().sleep(tick)).await };
             self.platform().spawn().spawn(run);
         }

@@ -37,7 +37,9 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
             let ids = state.partitions.borrow().ids();
             state.yield_now().await;
             let mut all = Vec::with_capacity(ids.len());
-            let (mut consumers, mut groups, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+            let mut consumers = Vec::new();
+            let mut groups = Vec::new();
+            let mut failed = Vec::new();
             for chunk in ids.chunks(PARTITIONS_PER_YIELD) {
                 {
                     let partitions = state.partitions.borrow();
@@ -48,8 +50,8 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                         chunk.iter().filter_map(|id| Some((*id, partitions.get_if_open(*id)?)));
                     for (id, partition) in known {
                         all.push((id, partition.stats()));
-                        let (start, end) =
-                            (partition.visible_watermarks().start(), partition.readable_end());
+                        let start = partition.visible_watermarks().start();
+                        let end = partition.readable_end();
                         for (consumer, offset) in partition.consumer_offsets() {
                             let messages = end.saturating_sub(start.max(offset + 1));
                             let lag = ConsumerLag { partition: id, consumer, messages };
@@ -75,7 +77,8 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
     }
 
     fn shard_wide_stats(&self, failed: Vec<PartitionFailure>) -> ShardStats {
-        let (handle, shared) = (&self.endpoint.handle, &self.shared_storage);
+        let handle = &self.endpoint.handle;
+        let shared = &self.shared_storage;
         let appends = handle.append_replies.budget().in_flight();
         ShardStats {
             shard: self.shard_index(),

@@ -90,7 +90,8 @@ fn run_loom_model(run: fn()) {
 #[test]
 fn a_buffer_is_reused_only_after_all_its_leases_are_dropped() {
     run_loom_model(|| {
-        let (leases, buffer) = (lease::Leases::new(2, 2), buffer::RealBytes::default());
+        let leases = lease::Leases::new(2, 2);
+        let buffer = buffer::RealBytes::default();
         let readers = [0..1, 1..2].map(|range| {
             let view = leases.lend(&buffer, range);
             thread::spawn(move || {

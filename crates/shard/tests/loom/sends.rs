@@ -20,7 +20,8 @@ fn run_loom_model(model: fn()) {
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let (mut future, parker) = (pin!(future), Arc::new(Parker(Notify::new())));
+    let mut future = pin!(future);
+    let parker = Arc::new(Parker(Notify::new()));
     let waker = Waker::from(Arc::clone(&parker));
     loop {
         match future.as_mut().poll(&mut Context::from_waker(&waker)) {
@@ -34,7 +35,8 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 fn a_waiting_send_gets_client_capacity_that_is_released_on_another_shard() {
     run_loom_model(|| {
         let client = Arc::new(ClientBudget::new(2, 10, 2));
-        let (held, other) = (client.take(0, 6).unwrap(), Arc::clone(&client));
+        let held = client.take(0, 6).unwrap();
+        let other = Arc::clone(&client);
         let thread = spawn(move || {
             drop(held);
             drop(other.take(0, 6));
@@ -51,7 +53,8 @@ fn exactly_one_of_two_racing_requests_gets_the_last_capacity() {
         let client = Arc::new(ClientBudget::new(2, 10, 2));
         let other = Arc::clone(&client);
         let thread = spawn(move || other.take(0, 6));
-        let (here, there) = (client.take(1, 6), thread.join().unwrap());
+        let here = client.take(1, 6);
+        let there = thread.join().unwrap();
         assert_ne!(here.is_some(), there.is_some());
     });
 }
@@ -60,7 +63,8 @@ fn exactly_one_of_two_racing_requests_gets_the_last_capacity() {
 fn a_cancelled_send_does_not_block_the_next_waiter() {
     run_loom_model(|| {
         let shard = Arc::new(Budget::new(1, 10));
-        let (held, other) = (Permit::take(&shard, None, 1).unwrap(), Arc::clone(&shard));
+        let held = Permit::take(&shard, None, 1).unwrap();
+        let other = Arc::clone(&shard);
         let threads = [spawn(move || drop(held)), spawn(move || drop(other.waiters.join(1)))];
         drop(block_on(
             shard
@@ -129,9 +133,10 @@ fn an_unpolled_send_does_not_block_the_next_waiter() {
 #[test]
 fn closing_wakes_a_send_that_is_queued_after_an_unpolled_send() {
     run_loom_model(|| {
-        let (watchdog, shard) = (Watchdog::new(drop), Arc::new(Budget::new(1, 10)));
-        let (_revocable_resource, closing) =
-            (Permit::take(&shard, None, 1).unwrap(), Arc::clone(&watchdog));
+        let watchdog = Watchdog::new(drop);
+        let shard = Arc::new(Budget::new(1, 10));
+        let _revocable_resource = Permit::take(&shard, None, 1).unwrap();
+        let closing = Arc::clone(&watchdog);
         let mut parked = pin!(acquire_whole_budget(&watchdog, &shard));
         assert!(parked.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         let thread = spawn(move || closing.close());

@@ -27,7 +27,8 @@ fn concurrent_appends_to_one_partition_get_unique_consecutive_offsets() {
             let spawn = sim.platform().spawn().clone();
             for task in 0..TASKS {
                 let client = shards.client(&ClientLimits::default());
-                let (acknowledged, spawner) = (Rc::clone(&acknowledged), spawn.clone());
+                let acknowledged = Rc::clone(&acknowledged);
+                let spawner = spawn.clone();
                 spawn.spawn(async move {
                     let mut calls = Vec::new();
                     for n in 0..APPENDS_PER_TASK {
@@ -117,7 +118,9 @@ fn concurrent_flushes_store_each_batch_exactly_once() {
             let spawn = sim.platform().spawn().clone();
             let done = Rc::new(RefCell::new(0));
             for task in 0..8_u64 {
-                let (client, done, spawner) = (client.clone(), Rc::clone(&done), spawn.clone());
+                let client = client.clone();
+                let done = Rc::clone(&done);
+                let spawner = spawn.clone();
                 spawn.spawn(async move {
                     for n in 0..10 {
                         let append = client.append(id(0), batch([task * 10 + n]), Ack::Appended);

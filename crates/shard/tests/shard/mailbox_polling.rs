@@ -106,8 +106,8 @@ fn a_task_on_a_shard_is_woken_by_that_shard_not_by_the_responding_thread() {
     sim.run(async {
         let (shards, mut endpoints) = Shards::new(2, &ShardLimits::default());
         let mut run = Box::pin(shard(endpoints.remove(0), &sim).run());
-        let (loop_wakes, task_wakes) =
-            (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
+        let loop_wakes = Arc::new(WakeCounter::default());
+        let task_wakes = Arc::new(WakeCounter::default());
         assert!(poll(run.as_mut(), &loop_wakes).is_pending());
 
         let calls = [(); 2].map(|()| pending_call(&shards, 1, &task_wakes));
@@ -127,8 +127,8 @@ fn a_sleeping_shard_delivers_queued_wake_ups_when_it_next_runs() {
     sim.run(async {
         let (shards, mut endpoints) = Shards::new(2, &ShardLimits::default());
         let mut run = pin!(shard(endpoints.remove(0), &sim).run());
-        let (loop_wakes, task_wakes) =
-            (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
+        let loop_wakes = Arc::new(WakeCounter::default());
+        let task_wakes = Arc::new(WakeCounter::default());
         assert!(poll(run.as_mut(), &loop_wakes).is_pending());
         let calls = [pending_call(&shards, 1, &task_wakes)];
         on_other_thread(|| shards.fail_all(1));
@@ -147,8 +147,8 @@ fn the_responding_thread_wakes_a_task_if_the_wake_queue_is_full_or_closed() {
         let limits = ShardLimits { mailbox_requests: 1, ..ShardLimits::default() };
         let (shards, mut endpoints) = Shards::new(4, &limits);
         let mut run = Box::pin(shard(endpoints.remove(0), &sim).run());
-        let (loop_wakes, task_wakes) =
-            (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
+        let loop_wakes = Arc::new(WakeCounter::default());
+        let task_wakes = Arc::new(WakeCounter::default());
         assert!(poll(run.as_mut(), &loop_wakes).is_pending());
         let calls = [1, 2, 3].map(|owner| pending_call(&shards, owner, &task_wakes));
         on_other_thread(|| shards.fail_all(1));

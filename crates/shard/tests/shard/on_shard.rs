@@ -23,7 +23,8 @@ fn a_shard_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
         let limits = ShardLimits { mailbox_requests: 1, ..ShardLimits::default() };
         let (shards, endpoints) = Shards::new(2, &limits);
         let owned_by = |shard| (0..).map(id).find(|id| shards.owner(*id) == shard).unwrap();
-        let (own, other) = (owned_by(0), owned_by(1));
+        let own = owned_by(0);
+        let other = owned_by(1);
         let mut both: Vec<_> =
             endpoints.into_iter().map(|endpoint| shard(endpoint, &sim)).collect();
         for (shard, partition) in both.iter().zip([own, other]) {
@@ -101,7 +102,8 @@ fn tasks_spawned_through_a_shard_context_run_on_its_shard() {
         let context = shard.context(&ClientLimits::default());
         sim.platform().spawn().spawn(shard.run());
         let offset = Rc::new(Cell::new(None));
-        let (inside, result) = (context.clone(), Rc::clone(&offset));
+        let inside = context.clone();
+        let result = Rc::clone(&offset);
         context.spawn(async move {
             let done = inside.append(id(0), batch([7]), Ack::Durable).await.unwrap();
             result.set(Some(done.base_offset));

@@ -58,14 +58,17 @@ fn requests_and_bytes_in_flight_are_limited_per_client_and_per_shard() {
     let busy = |call: &corelog_shard::AppendCall| matches!(call.refusal(), Some(AppendError::Busy));
 
     let one = shards.client(&client_limits(1, usize::MAX));
-    let (first, second) = (append(&one), append(&one));
+    let first = append(&one);
+    let second = append(&one);
     assert!(!busy(&first) && busy(&second), "the client's requests");
     let two = shards.client(&client_limits(9, len + 1));
-    let (third, fourth) = (append(&two), append(&two));
+    let third = append(&two);
+    let fourth = append(&two);
     assert!(!busy(&third) && busy(&fourth), "the client's bytes");
     assert_eq!(two.in_flight(), (1, len));
     let free = shards.client(&client_limits(9, usize::MAX));
-    let (fifth, sixth) = (append(&free), append(&free));
+    let fifth = append(&free);
+    let sixth = append(&free);
     assert!(!busy(&fifth) && busy(&sixth), "the shard's bytes, of all clients");
     let polls = [0, 1, 2].map(|_| free.poll(id(0), query_from(0)));
     assert!(polls[1].refusal().is_none());

@@ -80,7 +80,8 @@ fn a_new_retention_rule_takes_effect_within_a_second() {
                 // One pass deletes a limited number of segments. Later passes delete the rest that
                 // the rule allows.
                 sim.clock().sleep(3 * RULE_TAKES_EFFECT_WITHIN).await;
-                let (rest, end) = (start_offset(&client).await, 40);
+                let rest = start_offset(&client).await;
+                let end = 40;
                 match rule.sealed_bytes {
                     None => assert!(rest >= end - 3, "{rest}: all sealed ones are old"),
                     Some(_) => assert!((end - 9..=end - 4).contains(&rest), "{rest}"),

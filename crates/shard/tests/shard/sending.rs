@@ -55,7 +55,8 @@ fn small_appends_do_not_overtake_a_large_append_that_waits_for_capacity() {
                 client.clone()
             };
             let first = other.append(id(0), batch([0]), Ack::Written);
-            let (mut large, mut small) = (client.producer(id(0)), other.producer(id(0)));
+            let mut large = client.producer(id(0));
+            let mut small = other.producer(id(0));
             let mut large = pin!(large.send(batch(1..100), Ack::Written));
             let mut small = pin!(small.send(batch([100]), Ack::Written));
             assert_pending(large.as_mut());
@@ -80,7 +81,8 @@ fn when_unread_responses_fill_all_reply_slots_a_send_waits_until_one_is_dropped(
         let shards =
             start_shard(&sim, ShardLimits { appends_in_flight: 1, ..ShardLimits::default() }).await;
         let client = shards.client(&ClientLimits::default());
-        let (mut producer, mut unread) = (client.producer(id(0)), Vec::new());
+        let mut producer = client.producer(id(0));
+        let mut unread = Vec::new();
         for number in 0..2048 {
             unread.push(producer.send(batch([number]), Ack::Appended).await.unwrap());
         }
@@ -114,7 +116,8 @@ async fn sleep_ms(sim: &Sim, millis: u64) {
 
 #[test]
 fn send_futures_that_are_not_polled_lose_their_reserved_capacity_but_complete_later() {
-    let (default_limits, one) = (ClientLimits::default, batch([0]).len());
+    let default_limits = ClientLimits::default;
+    let one = batch([0]).len();
     for (shard_limit, client_limit) in [
         (ShardLimits { appends_in_flight: 1, ..ShardLimits::default() }, default_limits()),
         (ShardLimits { append_bytes_in_flight: one, ..ShardLimits::default() }, default_limits()),
@@ -191,7 +194,9 @@ fn an_unpolled_send_future_on_a_shard_blocks_only_later_sends_to_the_same_partit
             shards.open(id, location_of(id), config()).await.unwrap();
         }
         let send = |partition| Box::pin(context.send(id(partition), batch([0]), Ack::Written));
-        let (first, mut parked, mut later) = (send(0).await.unwrap(), send(0), send(0));
+        let first = send(0).await.unwrap();
+        let mut parked = send(0);
+        let mut later = send(0);
         assert_pending(parked.as_mut());
         first.await.unwrap();
         send(1).await.unwrap().await.unwrap();

@@ -313,7 +313,8 @@ fn a_shard_with_a_busy_mailbox_yields_to_other_tasks() {
         shards.open(id(0), location_of(id(0)), config()).await.unwrap();
         let client = shards.client(&ClientLimits::default());
         let calls: Vec<_> = (0..1000).map(|_| client.watermarks(id(0))).collect();
-        let (clock, spawn) = (sim.clock().clone(), sim.platform().spawn().clone());
+        let clock = sim.clock().clone();
+        let spawn = sim.platform().spawn().clone();
         let start = clock.now_us();
         let mut turns = 0;
         while client.in_flight().0 > 0 {

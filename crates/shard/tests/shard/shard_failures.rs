@@ -81,7 +81,8 @@ fn dropping_a_shard_before_it_starts_fails_only_the_calls_to_that_shard() {
     let (shards, mut endpoints) = Shards::new(2, &ShardLimits::default());
     let client = shards.client(&ClientLimits::default());
     let owned_by = |shard| (0..).map(id).find(|id| shards.owner(*id) == shard).unwrap();
-    let (gone, there) = (owned_by(1), owned_by(0));
+    let gone = owned_by(1);
+    let there = owned_by(0);
     let waiting = client.append(gone, batch([1]), Ack::Appended);
     drop(endpoints.pop());
     assert!(matches!(waiting.wait(), Err(AppendError::Closed)));
@@ -176,7 +177,8 @@ impl<B: AsRef<[u8]>> Lend<B> for PanickingLender {
 fn a_panic_in_an_append_or_poll_takes_only_that_partition_out_of_service() {
     let sim = Sim::new(3);
     sim.run(async {
-        let (clock_armed, lender_armed) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(false)));
+        let clock_armed = Rc::new(Cell::new(false));
+        let lender_armed = Rc::new(Cell::new(false));
         let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
         let clock = PanickingClock {
             sim: sim.clock().clone(),

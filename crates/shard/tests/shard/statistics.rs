@@ -192,7 +192,8 @@ fn an_observer_receives_latencies_and_events() {
     let sim = Sim::new(34);
     sim.run(async {
         let (shards, mut endpoints) = Shards::timed(1, &ShardLimits::default(), fake_clock_ns);
-        let (platform, recorder) = (sim.platform().clone(), Rc::new(RecordingObserver::default()));
+        let platform = sim.platform().clone();
+        let recorder = Rc::new(RecordingObserver::default());
         let observer = Rc::clone(&recorder);
         let shared_limits = SharedLimits::default();
         let shard =

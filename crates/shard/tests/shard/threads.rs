@@ -39,7 +39,8 @@ fn start_shard_threads_with(
     let threads = endpoints
         .into_iter()
         .map(|endpoint| {
-            let (shards, spawn_tasks) = (shards.clone(), spawn_tasks.clone());
+            let shards = shards.clone();
+            let spawn_tasks = spawn_tasks.clone();
             thread::spawn(move || {
                 let sim = Sim::new(7);
                 sim.run(async {
@@ -86,7 +87,8 @@ fn produce_and_count_busy_errors(
     producer_id: u64,
     batch_count: u64,
 ) -> u64 {
-    let (mut calls, mut busy) = (Vec::new(), 0);
+    let mut calls = Vec::new();
+    let mut busy = 0;
     let mut last = None;
     for n in 0..batch_count {
         let append = || client.append(id(partition), batch([producer_id << 32 | n]), Ack::Appended);
@@ -146,7 +148,8 @@ fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
             assert_eq!(records.first_offset(), Some(offset), "a gap");
             offset = records.next_offset();
             for number in message_numbers(&records) {
-                let (producer_id, n) = ((number >> 32) as usize, number & 0xFFFF_FFFF);
+                let producer_id = (number >> 32) as usize;
+                let n = number & 0xFFFF_FFFF;
                 assert_eq!(n, next[producer_id], "producer {producer_id}");
                 next[producer_id] += 1;
             }
@@ -168,8 +171,8 @@ fn calls_that_race_with_shutdown_all_complete() {
         thread::scope(|scope| {
             let callers: Vec<_> = (0..3)
                 .map(|producer_id| {
-                    let (client, completed) =
-                        (shards.client(&ClientLimits::default()), completed.clone());
+                    let client = shards.client(&ClientLimits::default());
+                    let completed = completed.clone();
                     scope.spawn(move || {
                         let mut offsets = Vec::new();
                         loop {
@@ -216,7 +219,8 @@ fn requests_between_two_shards_lose_no_response() {
     let (done, all_done) = mpsc::channel();
     let (shards, threads) = start_shard_threads_with(2, 2, &limits, move |context| {
         for _ in 0..TASKS_PER_SHARD {
-            let (task, done) = (context.clone(), done.clone());
+            let task = context.clone();
+            let done = done.clone();
             context.spawn(async move {
                 let other = (0..2).map(id).find(|id| !task.owns(*id)).unwrap();
                 let mut completed = 0;

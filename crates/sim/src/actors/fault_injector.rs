@@ -98,8 +98,8 @@ pub(super) async fn inject_faults(world: Rc<World>, mut rng: Rng) {
 /// Makes one partition's writes or syncs hang until the process winds down. Its batches then cannot
 /// drain, and pin the journal's space.
 fn hang_partition_io(world: &World, rng: &mut Rng) {
-    let (op, partition) =
-        ([IoOp::Write, IoOp::Sync][rng.index(2)], rng.index(world.partitions.len()));
+    let op = [IoOp::Write, IoOp::Sync][rng.index(2)];
+    let partition = rng.index(world.partitions.len());
     world.log_event(&format!("p{partition} every {op:?} hangs"));
     if op == IoOp::Write {
         world.injected_faults.borrow_mut().record_hung_writes(&world.params);
@@ -109,7 +109,8 @@ fn hang_partition_io(world: &World, rng: &mut Rng) {
 }
 
 fn fail_journal(world: &World, rng: &mut Rng) {
-    let (op, nth) = ([IoOp::Write, IoOp::Sync][rng.index(2)], rng.between(1, 8));
+    let op = [IoOp::Write, IoOp::Sync][rng.index(2)];
+    let nth = rng.between(1, 8);
     let times = [1, 1, 3, u64::MAX][rng.index(4)];
     world.log_event(&format!("{op:?} of a journal fails, from the {nth}th on, {times} times"));
     world.injected_faults.borrow_mut().record_error(op, errno::EIO);
@@ -175,7 +176,8 @@ fn random_path_pattern(rng: &mut Rng) -> &'static str {
 }
 
 fn delay_operations(world: &World, rng: &mut Rng) {
-    let (op, file) = (random_op(rng), random_path_pattern(rng));
+    let op = random_op(rng);
+    let file = random_path_pattern(rng);
     let by = Duration::from_micros(rng.between(1_000, 100_000));
     let times = rng.between(1, 20);
     world.log_event(&format!("{times} x {op:?} of {file} take {by:?} longer"));
@@ -183,7 +185,8 @@ fn delay_operations(world: &World, rng: &mut Rng) {
 }
 
 async fn stall_operations(world: &World, rng: &mut Rng) {
-    let (op, file) = (random_op(rng), random_path_pattern(rng));
+    let op = random_op(rng);
+    let file = random_path_pattern(rng);
     world.log_event(&format!("{op:?} of {file} stalls"));
     let fault = Fault::stall().of(op).on(file).from_nth(rng.between(1, 4));
     let fault = world.sim.disk().inject(fault.times(rng.between(1, 3)));
@@ -195,9 +198,10 @@ async fn stall_operations(world: &World, rng: &mut Rng) {
 }
 
 fn fail_operations(world: &World, rng: &mut Rng) {
-    let ((op, errno), file) =
-        (INJECTABLE_ERRORS[rng.index(INJECTABLE_ERRORS.len())], random_path_pattern(rng));
-    let (nth, times) = (rng.between(1, 8), [1, 1, 3, u64::MAX][rng.index(4)]);
+    let (op, errno) = INJECTABLE_ERRORS[rng.index(INJECTABLE_ERRORS.len())];
+    let file = random_path_pattern(rng);
+    let nth = rng.between(1, 8);
+    let times = [1, 1, 3, u64::MAX][rng.index(4)];
     world.log_event(&format!(
         "{op:?} of {file} answers {errno}, from the {nth}th on, {times} times"
     ));

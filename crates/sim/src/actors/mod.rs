@@ -38,7 +38,8 @@ impl ActorSet {
         for partition in 0..world.partitions.len() {
             let params = world.params.partition(partition);
             for number in 0..params.producers {
-                let (task_world, rng) = (Rc::clone(world), rng.fork());
+                let task_world = Rc::clone(world);
+                let rng = rng.fork();
                 actors.spawn(
                     world,
                     producer::produce(task_world, partition, number, actors.clone(), rng),
@@ -51,7 +52,8 @@ impl ActorSet {
                 let task_world = Rc::clone(world);
                 actors.spawn(world, consumer::consume(task_world, partition, number, rng.fork()));
             }
-            let (task_world, engine) = (Rc::clone(world), Rc::clone(engine));
+            let task_world = Rc::clone(world);
+            let engine = Rc::clone(engine);
             actors.spawn(world, operator::run_operator(task_world, engine, partition, rng.fork()));
         }
         actors.spawn(world, fault_injector::inject_faults(Rc::clone(world), rng.fork()));

@@ -227,7 +227,8 @@ impl AutoCommit {
                 world.record_coverage(Probe::AutoCommitted);
                 let may_fail =
                     is_interrupted || world.injected_faults.borrow().has_errors_or_shortages();
-                let (last, now_us) = (response.next_offset - 1, crate::engine::now_us(world));
+                let last = response.next_offset - 1;
+                let now_us = crate::engine::now_us(world);
                 oracle.record_auto_commit(consumer, number, last, may_fail, now_us);
             }
             // The limit need not be reached now, since another consumer may have stored an offset

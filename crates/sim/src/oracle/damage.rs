@@ -240,7 +240,8 @@ impl Oracle {
         segment: u64,
     ) -> impl Iterator<Item = (u64, u64, Range<u64>)> {
         let next_segment = self.damage.segment_first_offsets.range(segment + 1..).next().copied();
-        let (mut next, mut position) = (segment, 0);
+        let mut next = segment;
+        let mut position = 0;
         self.batches_by_base_offset.range(segment..next_segment.unwrap_or(u64::MAX)).map_while(
             move |(base, entry)| {
                 if *base != next {

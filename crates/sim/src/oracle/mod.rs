@@ -247,8 +247,10 @@ impl Oracle {
         before: ObservedBounds,
         latest_us: u64,
     ) -> Result<(), Violation> {
-        let (start, durable) = (marks.start(), marks.durable());
-        let (written, appended) = (marks.written(), marks.appended());
+        let start = marks.start();
+        let durable = marks.durable();
+        let written = marks.written();
+        let appended = marks.appended();
         if start > durable || durable > written || written > appended {
             return Err(format!("watermarks out of order: {marks:?}"));
         }
@@ -312,7 +314,8 @@ impl Oracle {
         let end = base + sent.batch.message_count() as u64;
         if let Some(known) = self.batches_by_base_offset.get(&base) {
             if (known.batch_number, known.timestamp) != (batch_number, timestamp) {
-                let (was, at) = (known.batch_number, known.timestamp);
+                let was = known.batch_number;
+                let at = known.timestamp;
                 return Err(format!(
                     "offset {base} held batch {was} of time {at}, now batch {batch_number} of time {timestamp}"
                 ));

@@ -192,7 +192,8 @@ impl Oracle {
     fn record_served_batches(&mut self, response: &PollResponse) -> Result<PollSummary, Violation> {
         let mut rest = &response.bytes[..];
         let mut summary = PollSummary::default();
-        let (mut next, mut messages) = (response.first_offset, 0);
+        let mut next = response.first_offset;
+        let mut messages = 0;
         while !rest.is_empty() {
             let (batch, remaining) = UnverifiedBatch::split_first(rest)
                 .map_err(|error| format!("served bytes that are no batch: {error}"))?;

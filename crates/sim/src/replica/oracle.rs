@@ -112,7 +112,9 @@ impl LogModel {
         batches: Vec<Rc<Batch>>,
         visible: u64,
     ) -> LogModel {
-        let (initial_start, written, durable) = (start, end, end);
+        let initial_start = start;
+        let written = end;
+        let durable = end;
         LogModel {
             batches,
             initial_start,
@@ -314,11 +316,9 @@ impl Oracle {
 
     /// Records that the oldest pending request succeeded.
     pub(super) fn record_success(&mut self, reply: SuccessReply) -> CheckResult {
-        let (enforce_fsync, index, request) = (
-            self.enforce_fsync,
-            self.log_states_during_pipelined_requests.len(),
-            self.pending[0].clone(),
-        );
+        let enforce_fsync = self.enforce_fsync;
+        let index = self.log_states_during_pipelined_requests.len();
+        let request = self.pending[0].clone();
         self.apply_oldest_pending_request(|log, request| {
             let mut log = log.after_request(request)?;
             match (request, &reply) {

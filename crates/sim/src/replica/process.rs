@@ -59,7 +59,8 @@ impl<'a> SimulatedProcess<'a> {
             let shard = Shard::new(endpoint, platform.clone(), CopyOut, world.limits.clone());
             shard.open_as_replicas();
             if let Some(tier) = &world.tier {
-                let (ownership, owner) = (Arc::default(), tier.owner.clone());
+                let ownership = Arc::default();
+                let owner = tier.owner.clone();
                 shard.use_tier(tier.store.shared(), Arc::clone(&ownership), tier.config.clone());
                 let bucket = Bucket::new(tier.store.shared(), ownership, owner.get(), 0);
                 journal_tier_setup::claim_bucket(&world.sim, bucket, INCARNATION, move |new| {
@@ -255,7 +256,8 @@ impl<'a> SimulatedProcess<'a> {
         script: Vec<Request>,
         has_faults: bool,
     ) -> CheckResult<bool> {
-        let (world, mut calls) = (self.world, Vec::new());
+        let world = self.world;
+        let mut calls = Vec::new();
         let mut expected = world.oracle.borrow().only_possible_log().clone();
         let mut widest = expected.clone();
         let count = if script.is_empty() { 1 + self.rng.index(8) } else { script.len() };
@@ -375,7 +377,8 @@ impl<'a> SimulatedProcess<'a> {
     /// the oracle's previous state, so call it before the oracle records the response.
     fn record_response_coverage(&mut self, request: &Request, response: &Response) {
         let oracle = self.world.oracle.borrow();
-        let (log, follows_truncation) = (oracle.only_possible_log(), self.has_just_truncated);
+        let log = oracle.only_possible_log();
+        let follows_truncation = self.has_just_truncated;
         self.has_just_truncated = matches!(
             (request, response),
             (Request::TruncateOrReset(_) | Request::ExpectOffsets { .. }, Ok(_))
@@ -484,7 +487,8 @@ impl<'a> SimulatedProcess<'a> {
     async fn verify_log_if_readable(&self, is_in_place: bool) -> CheckResult<bool> {
         let bounds =
             self.client.set_visible(PARTITION_ID, 0).await.map_err(|error| error.to_string())?;
-        let (mut next, mut seen) = (bounds.start, Vec::new());
+        let mut next = bounds.start;
+        let mut seen = Vec::new();
         while next < bounds.end {
             let query = PollQuery::new(From::Offset(next), u32::MAX, usize::MAX);
             match send(&self.client, &Request::ReadBatches(query)).await {

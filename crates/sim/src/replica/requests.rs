@@ -47,7 +47,8 @@ impl Batch {
         rng: &mut Rng,
     ) -> Self {
         let number = rng.next_u64() >> 16;
-        let (mut builder, payload) = (BatchBuilder::new(), vec![number as u8 | 1; len]);
+        let mut builder = BatchBuilder::new();
+        let payload = vec![number as u8 | 1; len];
         for index in 0..count {
             let message = Message::new(&payload).id(message_id(number, index));
             builder.push(message.origin_timestamp(1)).expect("far below the limits of a batch");
@@ -139,7 +140,8 @@ impl Request {
     }
 
     pub(super) fn random(log: &LogModel, rng: &mut Rng) -> Self {
-        let (start, end) = (log.start, log.end);
+        let start = log.start;
+        let end = log.end;
         let min_truncation_offset = log.visible.min(end).max(start);
         let anywhere = rng.between(start, end + 1);
         match rng.below(50) {

@@ -127,7 +127,8 @@ impl World {
     /// Records the disk operations since the last call, then `event`. Fails if an operation
     /// modified a segment that is hard-linked into a backup.
     pub(super) fn log_event(&self, event: &str) -> CheckResult {
-        let (trace, now_us) = (self.sim.disk().trace(), self.sim.clock().elapsed().as_micros());
+        let trace = self.sim.disk().trace();
+        let now_us = self.sim.clock().elapsed().as_micros();
         self.sim.disk().clear_trace();
         let mut history = self.history.borrow_mut();
         history.hash_disk_events(&trace);
@@ -163,7 +164,8 @@ impl World {
         snapshot: &Snapshot,
         has_had_error: bool,
     ) -> CheckResult {
-        let (mut stored, missing) = (BTreeSet::new(), snapshot.missing());
+        let mut stored = BTreeSet::new();
+        let missing = snapshot.missing();
         for segment in snapshot.sealed() {
             let bytes = self.sim.disk().contents(segment_path(*segment)).unwrap_or_default();
             let mut rest = &bytes[..];
@@ -199,7 +201,9 @@ impl World {
     /// Hard-links the snapshot's sealed segments, as a backup does. Returns the backup's content,
     /// starting with the first segment at or after offset `from`.
     pub(super) fn back_up(&self, snapshot: &Snapshot, from: u64) -> CheckResult<ReadResult> {
-        let (disk, end, mut bytes) = (self.sim.disk(), snapshot.end(), Vec::new());
+        let disk = self.sim.disk();
+        let end = snapshot.end();
+        let mut bytes = Vec::new();
         let lost = |error| format!("a segment of {snapshot:?} is lost: {error}");
         for segment in snapshot.sealed() {
             let path = segment_path(*segment);

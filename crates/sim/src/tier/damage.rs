@@ -62,7 +62,8 @@ impl InjectedDamage {
 
 /// Returns `bytes` truncated, with a flipped bit or with a zeroed end, or `None` for a deletion.
 fn damage_bytes(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
-    let (mut bytes, at) = (bytes.to_vec(), rng.index(bytes.len().max(1)));
+    let mut bytes = bytes.to_vec();
+    let at = rng.index(bytes.len().max(1));
     match rng.below(6) {
         0 => bytes.truncate(choose_one_of(rng, &[0, at])),
         1 => bytes[at..].fill(0),
@@ -163,7 +164,8 @@ impl World {
     fn damage_remote_manifest(&self, rng: &mut Rng) {
         // A former owner's conditional write could otherwise match the replaced manifest.
         self.wait_for_delayed_writes();
-        let (key, bytes) = (manifest_key(INCARNATION), self.published_manifest.borrow().encode());
+        let key = manifest_key(INCARNATION);
+        let bytes = self.published_manifest.borrow().encode();
         self.replace_object(&key, self.roll_back_or_damage_manifest(&bytes, rng));
         self.damage.borrow_mut().bucket_manifest_replacement = Some(self.read_object(&key));
         self.record_coverage(Probe::RemoteManifestLost);
@@ -192,8 +194,8 @@ impl World {
     }
 
     fn replace_file(&self, name: &str, bytes: Option<Vec<u8>>) {
-        let (disk, path) =
-            (self.sim.disk(), format!("{}/{name}", self.expected_bucket_owner_state().dir()));
+        let disk = self.sim.disk();
+        let path = format!("{}/{name}", self.expected_bucket_owner_state().dir());
         let Some(before) = self.read_file(name) else { return };
         self.log_event(&format!(
             "damaged {path}: {:?} of {} bytes",

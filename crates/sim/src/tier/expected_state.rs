@@ -63,7 +63,8 @@ impl ExpectedNodeState {
         owner: Owner,
         manifest: &PublishedManifest,
     ) -> ExpectedNodeState {
-        let (start, end) = (manifest.start, manifest.end());
+        let start = manifest.start;
+        let end = manifest.end();
         let mut timestamps = self.timestamps_by_base_offset.borrow().clone();
         timestamps.split_off(&end);
         ExpectedNodeState {

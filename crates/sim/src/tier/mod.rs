@@ -156,7 +156,8 @@ async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
     }
     disk.lift_all();
     let actors = [true, false].map(|is_former| {
-        let (mut rng, node) = (rng.fork(), &node);
+        let mut rng = rng.fork();
+        let node = &node;
         async move {
             if is_former {
                 node.run_workload(&mut rng, 30, false).await?;

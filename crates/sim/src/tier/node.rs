@@ -76,7 +76,8 @@ impl<'a> Node<'a> {
         mode: StartMode,
     ) -> CheckResult<Self> {
         world.log_event(&format!("node {} starts as {mode:?}", expected_state.node_number));
-        let (platform, ownership) = (world.sim.platform(), Arc::<Ownership>::default());
+        let platform = world.sim.platform();
+        let ownership = Arc::<Ownership>::default();
         let mut owner = expected_state.bucket_owner_record.get();
         match mode {
             StartMode::Service | StartMode::StaleCopy => {}
@@ -170,7 +171,9 @@ impl<'a> Node<'a> {
         // This call changes nothing in a log that is not a replica.
         let bounds = self.client.set_visible(PARTITION_ID, 0).await;
         let bounds = bounds.map_err(|error| error.to_string())?;
-        let (start, end, ledger) = (bounds.start, bounds.end, &self.expected);
+        let start = bounds.start;
+        let end = bounds.end;
+        let ledger = &self.expected;
         // After the loss of its manifests, the node only estimates its start offset until it has
         // read the bucket, so a start that is too low is tolerated.
         let is_unknown = self.is_start_offset_estimated();
@@ -382,7 +385,8 @@ impl<'a> Node<'a> {
         for (offset, record) in (first..).zip(records.iter()) {
             let record = record.map_err(|error| error.to_string())?;
             if record.offset() != offset || record.payload() != self.expected.payload(offset) {
-                let (found, time) = (record.offset(), record.timestamp());
+                let found = record.offset();
+                let time = record.timestamp();
                 return Err(format!(
                     "{query:?} returned wrong data for offset {offset}: {found}, stamped {time}"
                 ));
@@ -410,7 +414,8 @@ impl<'a> Node<'a> {
         if mode == StartMode::Backup {
             self.append(before.end, 1).await?;
         }
-        let (after, stats) = (self.verified_bounds().await, self.verified_tier_stats().await?);
+        let after = self.verified_bounds().await;
+        let stats = self.verified_tier_stats().await?;
         if after != Ok(before) || stats.deleted_objects + stats.evicted_segments > 0 {
             return Err(format!("{mode:?} changed {before:?} without proof: {after:?}, {stats:?}"));
         }
@@ -419,7 +424,8 @@ impl<'a> Node<'a> {
 
     pub(super) async fn read_all(&self, rng: &mut Rng) -> CheckResult {
         let bounds = self.verified_bounds().await?;
-        let (mut next, end) = (self.first_required_offset(bounds), bounds.end);
+        let mut next = self.first_required_offset(bounds);
+        let end = bounds.end;
         while next < end {
             next = self.poll(rng, next, end, false).await?;
         }
@@ -429,7 +435,8 @@ impl<'a> Node<'a> {
     /// Waits for background work without faults. Everything must then be published, all garbage
     /// deleted, and all damage repaired by one scrub.
     pub(super) async fn finish_background_work(&self) -> CheckResult {
-        let (world, Bounds { start, end, .. }) = (self.world, self.verified_bounds().await?);
+        let world = self.world;
+        let Bounds { start, end, .. } = self.verified_bounds().await?;
         self.append(end, 1).await?;
         world.sim.clock().sleep(Duration::from_secs(1)).await;
         let mut next = Some(start);
@@ -437,8 +444,8 @@ impl<'a> Node<'a> {
             next = self.scrub_segment_and_get_next_offset(offset).await?;
         }
         world.sim.clock().sleep(Duration::from_secs(20)).await;
-        let (stats, unlisted) =
-            (self.verified_tier_stats().await?, world.count_objects_not_in_manifest());
+        let stats = self.verified_tier_stats().await?;
+        let unlisted = world.count_objects_not_in_manifest();
         (stats.deleted_objects > 0).then(|| world.record_coverage(Probe::ObjectsDeleted));
         (stats.repaired_objects > 0).then(|| world.record_coverage(Probe::ObjectRepaired));
         if stats.lag_segments + stats.failing_partitions + stats.damaged_objects > 0 || unlisted > 0

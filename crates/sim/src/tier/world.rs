@@ -68,7 +68,8 @@ fn check_bucket_invariants(
     {
         return Err(format!("the manifest went back from {before:?} to {now:?}"));
     }
-    let (mut next, mut damaged_base) = (now.start, None);
+    let mut next = now.start;
+    let mut damaged_base = None;
     for segment in &now.segments {
         let [log, index] =
             [FileKind::Log, FileKind::Index].map(|kind| segment.key(INCARNATION, kind));
@@ -108,20 +109,23 @@ impl World {
         tier.part_bytes = choose_one_of(rng, &[16 << 10, 8 << 20]);
         let seed = rng.next_u64();
         let sim = Sim::new(seed);
-        let (store, violation) =
-            (SimStore::new(sim.platform(), rng.next_u64()), Rc::<RefCell<_>>::default());
+        let store = SimStore::new(sim.platform(), rng.next_u64());
+        let violation = Rc::<RefCell<_>>::default();
         let damage = Rc::<RefCell<InjectedDamage>>::default();
         let published = Rc::<RefCell<PublishedManifest>>::default();
         let watched = (Rc::clone(&damage), Rc::clone(&published), Rc::clone(&violation));
         let history = Rc::new(RefCell::new(History::new(events)));
-        let (noted, clock, mut keys) = (Rc::clone(&history), sim.clock().clone(), BTreeSet::new());
+        let noted = Rc::clone(&history);
+        let clock = sim.clock().clone();
+        let mut keys = BTreeSet::new();
         store.watch(move |objects| {
             let note =
                 |event: &str| noted.borrow_mut().record(clock.elapsed().as_micros() as u64, event);
             let earlier = std::mem::replace(&mut keys, objects.keys().cloned().collect());
             keys.difference(&earlier).for_each(|key| note(&format!("    object {key} is new")));
             earlier.difference(&keys).for_each(|key| note(&format!("    object {key} is gone")));
-            let (damage, mut before) = (watched.0.borrow(), watched.1.borrow_mut());
+            let damage = watched.0.borrow();
+            let mut before = watched.1.borrow_mut();
             let bytes = objects.get(&manifest_key(INCARNATION));
             let now = match bytes
                 .filter(|_| damage.bucket_manifest_replacement != Some(bytes.cloned()))
@@ -130,7 +134,9 @@ impl World {
                 None => before.clone(),
             };
             if now != *before {
-                let (start, visible, end) = (now.start, now.first_visible_offset(), now.end());
+                let start = now.start;
+                let visible = now.first_visible_offset();
+                let end = now.end();
                 note(&format!("    published {start}..{end}, visible from {visible}"));
             }
             if let Err(why) = check_bucket_invariants(&before, &now, objects, &damage) {
@@ -164,7 +170,8 @@ impl World {
 
     pub(super) fn log_event(&self, event: &str) {
         let mut history = self.history.borrow_mut();
-        let (trace, node_state) = (self.sim.disk().trace(), self.expected_bucket_owner_state());
+        let trace = self.sim.disk().trace();
+        let node_state = self.expected_bucket_owner_state();
         let now_us = self.sim.clock().elapsed().as_micros() as u64;
         history.hash_disk_events(&trace);
         for event in &trace {
@@ -246,7 +253,8 @@ impl World {
     /// published or trimmed.
     pub(super) fn crash(&self, is_power_cut: bool, seed: u64) -> CheckResult {
         self.log_event(if is_power_cut { "power cut" } else { "kill" });
-        let (disk, ledger) = (self.sim.disk(), self.expected_bucket_owner_state());
+        let disk = self.sim.disk();
+        let ledger = self.expected_bucket_owner_state();
         if is_power_cut {
             disk.power_cut(seed)
         } else {
@@ -288,7 +296,8 @@ impl World {
     /// Restores a new node from the bucket, retrying while the store fails.
     pub(super) async fn restore_node_from_bucket(&self) -> CheckResult {
         self.is_restoring.set(true);
-        let (store, former) = (self.store.shared(), self.expected_bucket_owner_state());
+        let store = self.store.shared();
+        let former = self.expected_bucket_owner_state();
         let (owner, manifest) = loop {
             self.restore_attempts.update(|count| count + 1);
             let id = self.restore_attempts.get();
@@ -304,7 +313,8 @@ impl World {
                 Err(error) => return Err(format!("the restore failed: {error}")),
             }
         };
-        let (start, end) = (manifest.start, manifest.end());
+        let start = manifest.start;
+        let end = manifest.end();
         self.log_event(&format!("restored {start}..{end}"));
         if start > former.highest_allowed_start.get() {
             return Err(format!("the restored log begins at {start}"));

@@ -196,7 +196,8 @@ impl<'a> SimulatedProcess<'a> {
     fn choose_change(&mut self) -> Change {
         let log = &self.world.oracle.borrow().log;
         let mut any_offset = || self.rng.between(log.start, log.end());
-        let (first, second) = (any_offset(), any_offset());
+        let first = any_offset();
+        let second = any_offset();
         // Short truncations are more common, so that logs grow to several segments.
         let offset = first.max(second);
         let (change, probe) = match self.rng.below(12) {

@@ -32,7 +32,8 @@ fn the_same_seed_produces_the_same_report() {
         assert!(first.event_count > 10);
         assert_eq!(first, second, "seed {seed}");
     }
-    let (one, other) = (run(1, 0).unwrap(), run(2, 0).unwrap());
+    let one = run(1, 0).unwrap();
+    let other = run(2, 0).unwrap();
     assert_ne!(one.history_hash, other.history_hash, "different seeds have different hashes");
 }
 

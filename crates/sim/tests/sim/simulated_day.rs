@@ -85,7 +85,8 @@ async fn run_day(day: &Rc<DayFixture>) {
         spawn.spawn(count_actor_while_running(&actors, consume(Rc::clone(day), number)));
     }
     let mut rng = Rng::new(5);
-    let (mut baseline, mut clock_shift) = (ResourceBaseline::default(), 0);
+    let mut baseline = ResourceBaseline::default();
+    let mut clock_shift = 0;
     for hour in 0..HOURS {
         // Step the clock forward by up to 20 minutes, and back again an hour later. The first two
         // hours are the baseline and have no steps.
@@ -110,10 +111,11 @@ async fn run_day(day: &Rc<DayFixture>) {
     }
     let report = day.shards.close_all(0).await.unwrap();
     assert_eq!((report.closed, report.failed.len()), (1, 0));
-    let (all, timer_checks) =
-        (day.timestamps_by_offset.borrow().len(), day.flush_timer_checks.get());
+    let all = day.timestamps_by_offset.borrow().len();
+    let timer_checks = day.flush_timer_checks.get();
     assert!(all > 10_000 && timer_checks > 50, "{all} batches, {timer_checks} flush timer checks");
-    let (timed_out, woken) = (day.timed_out_polls.get(), day.served_polls.get());
+    let timed_out = day.timed_out_polls.get();
+    let woken = day.served_polls.get();
     assert!(timed_out > 1_000 && woken > 10_000, "{timed_out} polls timed out, {woken} served");
 }
 

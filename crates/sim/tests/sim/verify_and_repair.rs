@@ -59,8 +59,10 @@ struct PartitionFiles {
 }
 
 fn random_segment(first_offset: u64, rng: &mut Rng) -> Segment {
-    let (mut bytes, mut batches, mut next, mut index) =
-        (Vec::new(), Vec::new(), first_offset, None);
+    let mut bytes = Vec::new();
+    let mut batches = Vec::new();
+    let mut next = first_offset;
+    let mut index = None;
     for _ in 0..rng.between(2, 6) {
         let sizes: Vec<usize> = (0..rng.between(1, 3)).map(|_| rng.below(400) as usize).collect();
         let time = BASE_TIMESTAMP + next;
@@ -108,7 +110,8 @@ fn random_partition(rng: &mut Rng) -> PartitionFiles {
                 BASE_TIMESTAMP + marked.first_offset + before - 1
             },
         };
-        let (sequence, incarnation) = (1, default_location().incarnation);
+        let sequence = 1;
+        let incarnation = default_location().incarnation;
         let manifest = Manifest { sequence, incarnation, first_offset: 0, adopted_end: 0, mark };
         [manifest.encode(), [0; SLOT_LEN]].concat()
     });
@@ -205,7 +208,8 @@ fn segment_batch_states(
     };
     let spliced = had(|damage| matches!(damage, DamageKind::RemovedBatch))
         && had(|damage| matches!(damage, DamageKind::DuplicatedBatch));
-    let (mut from, mut offset) = (0, before.first_offset);
+    let mut from = 0;
+    let mut offset = before.first_offset;
     let mut all = BTreeMap::new();
     for range in &before.batch_byte_ranges {
         let bytes = before.bytes[range.clone()].to_vec();
@@ -261,7 +265,8 @@ struct ReadResult {
 }
 
 async fn read_whole_log(log: &Log) -> ReadResult {
-    let (mut read, mut at) = (ReadResult::default(), 0);
+    let mut read = ReadResult::default();
+    let mut at = 0;
     loop {
         match poll(log, From::Offset(at), u32::MAX, 1 << 20).await {
             Ok(got) if got.message_count == 0 => return ReadResult { end: at, ..read },
@@ -491,7 +496,9 @@ fn run_damage_case(seed: u64) -> (DamageCase, Vec<(u64, DamageKind)>) {
 
 #[test]
 fn verify_and_recovery_agree_on_randomly_damaged_logs() {
-    let (mut verdict_counts, mut skip_reasons, mut failures) = ([0_u32; 3], Vec::new(), Vec::new());
+    let mut verdict_counts = [0_u32; 3];
+    let mut skip_reasons = Vec::new();
+    let mut failures = Vec::new();
     let seeds = seed_range(sampled_or_all_seeds(600, VERIFY_SEEDS));
     for seed in seeds.clone() {
         let (case, damages) = run_damage_case(seed);
@@ -501,8 +508,8 @@ fn verify_and_recovery_agree_on_randomly_damaged_logs() {
         match check_verify_agrees_with_engine(&case) {
             Ok(more) => skip_reasons.extend(more),
             Err(why) => {
-                let (served, corrupt) =
-                    (read.served.iter().map(|(at, _)| *at), &read.corrupt_ranges);
+                let served = read.served.iter().map(|(at, _)| *at);
+                let corrupt = &read.corrupt_ranges;
                 let served: Vec<u64> = served.collect();
                 failures.push(format!(
                     "seed {seed}: {why}\n  {damages:?}\n  {verified:?}\n  {report:?}\n  served \

@@ -27,7 +27,8 @@ impl<D: Disk, A> Appender<D, A> {
     /// Handles the completion of write `id`.
     pub(crate) fn on_write_completed(&mut self, id: u64) {
         let Some(position) = self.writes.on_completed(id) else { return };
-        let (before, ready_before) = (self.written_end.position, self.ready_responses.len());
+        let before = self.written_end.position;
+        let ready_before = self.ready_responses.len();
         while let Some(end) = self.unwritten_batch_ends.pop_front_if(|end| end.position <= position)
         {
             self.written_end = end;
@@ -76,7 +77,8 @@ impl<D: Disk, A> Appender<D, A> {
         // acknowledged.
         if self.fault.is_none() {
             self.complete_journal_waiters();
-            let (written, durable) = (self.written_end.next_offset, self.durable_end.next_offset);
+            let written = self.written_end.next_offset;
+            let durable = self.durable_end.next_offset;
             self.waiters.complete_waiters_up_to(written, durable, &mut self.ready_responses);
         }
     }

@@ -31,7 +31,8 @@ impl<D: Disk, A> Appender<D, A> {
     /// The location in the segment that `entry` gets if it is copied next.
     fn planned_segment_location(&self, entry: &BacklogEntry) -> BatchLocation {
         let BacklogEntry { base_offset, base_timestamp, message_count, .. } = *entry;
-        let (position, len) = (self.tail.end_position(), entry.bytes.len() as u64);
+        let position = self.tail.end_position();
+        let len = entry.bytes.len() as u64;
         BatchLocation { base_offset, base_timestamp, message_count, position, len }
     }
 
@@ -109,7 +110,8 @@ impl<D: Disk, A> Appender<D, A> {
     /// Starts a drain. Resolves `promise` when all batches appended so far are durable in the
     /// segment.
     pub(crate) fn begin_drain(&mut self, promise: Promise<Result<(), AppendError>>) {
-        let (waiter, end) = (Waiter::Flush(promise), self.watermarks.appended());
+        let waiter = Waiter::Flush(promise);
+        let end = self.watermarks.appended();
         if let Some(error) = self.refusal_error() {
             return self.ready_responses.push_back(waiter.into_error_response(error));
         }

@@ -57,7 +57,8 @@ impl<D: Disk, A> Appender<D, A> {
         backlog: Rc<RefCell<Backlog>>,
         is_replay: bool,
     ) {
-        let (end, uncopied_bytes) = (backlog.borrow().end_offset(), backlog.borrow().bytes());
+        let end = backlog.borrow().end_offset();
+        let uncopied_bytes = backlog.borrow().bytes();
         let last_timestamp =
             backlog.borrow().entries_ending_after(0).last().map_or(0, |last| last.base_timestamp);
         self.watermarks.set_appended(end.max(self.watermarks.appended()));
@@ -84,7 +85,8 @@ impl<D: Disk, A> Appender<D, A> {
             && journaling.journaled_end_offset > marks.durable()
             && journaling.mode != JournalMode::Replay
         {
-            let (backlog, progress) = (journaling.backlog.borrow(), &journaling.progress);
+            let backlog = journaling.backlog.borrow();
+            let progress = &journaling.progress;
             marks.raise(
                 Ack::Written,
                 backlog.end_offset_below_ring_position(progress.written_position.get()),
@@ -196,7 +198,8 @@ impl<D: Disk, A> Appender<D, A> {
     /// After a fault there are no waiters.
     pub(super) fn complete_journal_waiters(&mut self) {
         if let Some(journaling) = &mut self.journaling {
-            let (written, durable) = (self.watermarks.written(), self.watermarks.durable());
+            let written = self.watermarks.written();
+            let durable = self.watermarks.durable();
             journaling.waiters.complete_waiters_up_to(written, durable, &mut self.ready_responses);
         }
     }

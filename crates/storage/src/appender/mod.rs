@@ -246,7 +246,8 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Configures a new appender whose log is known to be durable only up to `mark`.
     pub(crate) fn with_durable_mark(mut self, mark: Mark) -> Self {
-        let (start, end) = (self.watermarks.start(), self.written_end.next_offset);
+        let start = self.watermarks.start();
+        let end = self.written_end.next_offset;
         self.watermarks = Watermarks::new(start, mark.next_offset.max(start));
         self.watermarks.set_appended(end);
         self.watermarks.set_written(end);
@@ -467,7 +468,8 @@ impl<D: Disk, A> Appender<D, A> {
                 self.request_file_reopen().map_or(StepResult::Blocked, StepResult::Perform)
             }
             Some(PendingRequest::Append { batch, .. }) => {
-                let (len, count) = (batch.len() as u64, batch.message_count());
+                let len = batch.len() as u64;
+                let count = batch.message_count();
                 let continues =
                     |header| self.check_continues_log(header, self.appended_end.next_offset);
                 match batch.stamped_header().map(continues).transpose() {
@@ -610,8 +612,10 @@ impl<D: Disk, A> Appender<D, A> {
     fn queue_tail_write(&mut self, tail_cache: &RefCell<TailCache<D::Bytes>>) {
         let was_full = self.tail.is_full();
         let Some(write) = self.tail.take_buffer_for_write() else { return };
-        let (buffer_start, from, end, memory_bytes) =
-            (write.start_position, write.new_data_position, write.end_position, write.buffer_len);
+        let buffer_start = write.start_position;
+        let from = write.new_data_position;
+        let end = write.end_position;
+        let memory_bytes = write.buffer_len;
         self.buffer_sizing.record_queued_buffer(end - from, memory_bytes, was_full);
         let chunk = Chunk {
             bytes: write.bytes.clone(),
@@ -639,8 +643,8 @@ mod tests {
     #[should_panic(expected = "the step was not in flight")]
     fn completing_a_sync_that_is_not_in_flight_panics() {
         let end = Mark { segment: 0, position: 0, next_offset: 0, last_timestamp: 0 };
-        let (limits, counters) =
-            (SharedLimits::default(), PartitionCounters::with_shard_totals(&Rc::default()));
+        let limits = SharedLimits::default();
+        let counters = PartitionCounters::with_shard_totals(&Rc::default());
         Appender::<SimDisk, ()>::new(0, Rc::default(), &limits, counters, 0, end, &[])
             .on_sync_completed(None);
     }

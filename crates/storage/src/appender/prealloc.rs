@@ -39,8 +39,8 @@ pub(crate) struct Preallocation {
 impl Preallocation {
     /// Creates the state for a file whose first `allocated_bytes` bytes are allocated.
     pub(crate) fn new(allocated_bytes: u64, config: &LogConfig) -> Self {
-        let (segment_bytes, allocates_whole_segment) =
-            (config.segment_bytes, config.preallocate_segments);
+        let segment_bytes = config.segment_bytes;
+        let allocates_whole_segment = config.preallocate_segments;
         Preallocation {
             allocated_bytes,
             step_bytes: STEP_BYTES_MIN,

@@ -255,7 +255,8 @@ impl<D: Disk, A> Appender<D, A> {
         {
             return Route::Segment;
         }
-        let (now_us, ends_in_journal) = ((context.now_us)(), self.is_last_batch_journaled());
+        let now_us = (context.now_us)();
+        let ends_in_journal = self.is_last_batch_journaled();
         let are_predecessors_safe = ends_in_journal
             || self.durable_end.next_offset == self.watermarks.appended()
             || canary::is_active(Canary::UnanchoredJournal);
@@ -345,7 +346,8 @@ impl<D: Disk, A> Appender<D, A> {
     ) -> JournaledAppend<A> {
         let existing_timestamp = batch.stamped_header().map(|header| header.base_timestamp);
         let base_timestamp = existing_timestamp.unwrap_or(now_us.max(self.min_next_timestamp()));
-        let (base_offset, message_count) = (self.watermarks.appended(), batch.message_count());
+        let base_offset = self.watermarks.appended();
+        let message_count = batch.message_count();
         let end = base_offset + u64::from(message_count);
         let StampedParts { header, bytes, .. } =
             batch.stamp(self.partition_id, base_offset, base_timestamp);

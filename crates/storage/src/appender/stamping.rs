@@ -21,7 +21,8 @@ impl<D: Disk, A> Appender<D, A> {
     ) -> Result<u64, AppendError> {
         let last = self.last_timestamp();
         if header.partition_id != u64::from(self.partition_id) {
-            let (expected, found) = (self.partition_id, header.partition_id);
+            let expected = self.partition_id;
+            let found = header.partition_id;
             return Err(AppendError::WrongPartition { expected, found });
         }
         if header.base_offset != next_offset {
@@ -151,7 +152,8 @@ impl<D: Disk, A> Appender<D, A> {
             return self.retry_later();
         }
         let Some(current) = &mut self.batch_being_copied else { return StepResult::Blocked };
-        let (header, bytes) = (&current.header[..], &current.bytes[..]);
+        let header = &current.header[..];
+        let bytes = &current.bytes[..];
         if current.copied_bytes < BATCH_HEADER_LEN {
             current.copied_bytes += self.tail.copy_from(&header[current.copied_bytes..]);
         }
@@ -167,7 +169,8 @@ impl<D: Disk, A> Appender<D, A> {
     /// Allocates a tail buffer for the `left` remaining bytes of the current batch, and for the
     /// batches after it. Returns false if no buffer is available.
     fn try_allocate_tail_buffer(&mut self, context: &StepContext<'_, D>, left: usize) -> bool {
-        let (start, carry) = (align_down(self.tail.end_position()), self.tail.partial_block_len());
+        let start = align_down(self.tail.end_position());
+        let carry = self.tail.partial_block_len();
         let waiting_bytes = left.max(self.undrained_bytes()) + self.pending_bytes;
         if !context.scheduler.may_hold_buffer_bytes(self.unwritten_bytes() + waiting_bytes) {
             return false;

@@ -103,7 +103,8 @@ impl<B: Buf> BufferedSegmentTail<B> {
     /// and must hold no new bytes.
     pub(crate) fn install_buffer(&mut self, mut buf: B, usable: usize) {
         assert!(!self.is_dirty(), "a buffer with undispatched bytes cannot be replaced");
-        let (start, carry) = (align_down(self.end_position), self.partial_block_len());
+        let start = align_down(self.end_position);
+        let carry = self.partial_block_len();
         let bytes = buf.as_mut();
         bytes[..carry].copy_from_slice(&self.partial_block[..carry]);
         let capacity = bytes.len().min(usable);
@@ -170,8 +171,9 @@ impl<B: Buf> BufferedSegmentTail<B> {
         self.partial_block.clear();
         self.partial_block.reserve_exact(BLOCK);
         self.partial_block.extend_from_slice(&buf.as_ref()[used - kept..used]);
-        let (from, end, buffer_len) =
-            (self.dispatched_end_position, self.end_position, buf.as_ref().len());
+        let from = self.dispatched_end_position;
+        let end = self.end_position;
+        let buffer_len = buf.as_ref().len();
         let write = TailWrite {
             bytes: buf.freeze(padded),
             start_position: start,

@@ -82,7 +82,8 @@ impl<D: Disk, A> Appender<D, A> {
     /// The level of the flush that lets the appends in flight advance, or `None` if all are visible
     /// or have failed.
     pub(crate) fn level_awaited_by_appends(&self) -> Option<Ack> {
-        let (hidden, marks) = (&self.hidden_batches, self.watermarks);
+        let hidden = &self.hidden_batches;
+        let marks = self.watermarks;
         let is_copying = self.batch_being_copied.as_ref().is_some_and(|it| it.waiter.is_some());
         let awaited = [
             (Ack::Appended, self.pending_bytes > 0 || is_copying),

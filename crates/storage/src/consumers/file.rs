@@ -122,8 +122,10 @@ pub(crate) async fn load_offsets<P: Platform>(
     incarnation: u64,
     listed: OffsetFilePresence,
 ) -> OffsetsLoad {
-    let (disk, path) = (shared.platform().disk(), dir.join(CONSUMERS_FILE));
-    let (mut offsets_file, mut is_damaged) = (OffsetsFileState::default(), false);
+    let disk = shared.platform().disk();
+    let path = dir.join(CONSUMERS_FILE);
+    let mut offsets_file = OffsetsFileState::default();
+    let mut is_damaged = false;
     let mut read = async || {
         let contents = if listed.has_offsets_file {
             read_offsets_file(disk, dir, listed.on_unreadable).await?
@@ -200,7 +202,8 @@ async fn read_file<D: Disk>(
     let mut bytes = Vec::new();
     let mut has_unreadable_part = false;
     while len <= max && (bytes.len() as u64) < len {
-        let (at, step) = (bytes.len() as u64, READ_BYTES_MAX.min(SLOT_LEN.max(bytes.len())));
+        let at = bytes.len() as u64;
+        let step = READ_BYTES_MAX.min(SLOT_LEN.max(bytes.len()));
         let read = || boxed(read_range_double_checked(&file, at..at + step as u64));
         let result = match read().await {
             // What counts as damage is overwritten, so one error is not enough.
@@ -234,7 +237,8 @@ async fn import_iggy_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<LoadedOffs
             let Some(id) = id.filter(|_| !is_dir && entries.len() < OFFSET_ENTRIES_MAX) else {
                 continue;
             };
-            let (path, max) = (dir.join(&name), OFFSET_RECORD_LEN as u64);
+            let path = dir.join(&name);
+            let max = OFFSET_RECORD_LEN as u64;
             let file = boxed(read_file(disk, &path, max, OnUnreadable::CountAsDamage)).await?;
             // The filler of an unreadable file would pass for an offset without a checksum.
             if file.has_unreadable_part {
@@ -299,12 +303,14 @@ impl OffsetsFileState {
         }
         let sequence = self.last_write_sequence + 1;
         let stored = OffsetTable { sequence, incarnation: dir.location.incarnation, entries };
-        let (path, slot_len) = (dir.path(CONSUMERS_FILE), need.max(self.slot_len));
+        let path = dir.path(CONSUMERS_FILE);
+        let slot_len = need.max(self.slot_len);
         let write = async |file: &FileOf<P>, slot| {
             let mut buf = dir.shared.alloc_with_retry(slot_len, &path).await?;
             stored.encode(&mut buf.as_mut()[..slot_len]);
             let at = if slot == Slot::A { 0 } else { slot_len as u64 };
-            let (class, kind) = (IoClass::Metadata, IoKind::SyncedWrite);
+            let class = IoClass::Metadata;
+            let kind = IoKind::SyncedWrite;
             dir.shared.write_at(class, kind, file, buf.freeze(slot_len), at).await
         };
         let how = Open { short: handle_keeper.is_none(), ..OPEN_FOR_SLOT_WRITE };

@@ -59,7 +59,8 @@ pub(crate) trait RereadsOffsets: PartitionWithOffsets {
             }
         }
         let platform = self.dir().shared.platform();
-        let (sleep, weak) = (platform.clock().sleep(RETRY_INTERVAL), Rc::downgrade(self));
+        let sleep = platform.clock().sleep(RETRY_INTERVAL);
+        let weak = Rc::downgrade(self);
         platform.spawn().spawn(async move {
             sleep.await;
             if let Some(inner) = weak.upgrade() {

@@ -161,7 +161,8 @@ pub(crate) trait StoresOffsets: PartitionWithOffsets {
         self.spawn_with_panic_guard(async move {
             let inner = Rc::clone(&writer.owner);
             loop {
-                let (offsets, shared) = (inner.consumer_offsets(), &inner.dir().shared);
+                let offsets = inner.consumer_offsets();
+                let shared = &inner.dir().shared;
                 let is_awaited = || {
                     let state = offsets.state.borrow();
                     state.is_closed || !state.sync_waiters_by_change_sequence.is_empty()
@@ -212,8 +213,8 @@ pub(crate) trait StoresOffsets: PartitionWithOffsets {
     async fn rewrite_offsets_file_if_damaged(self: &Rc<Self>) -> Result<bool, IoError> {
         self.flush_offset_changes().await;
         let state = &self.consumer_offsets().state;
-        let (stored, must_exist) =
-            (state.borrow().last_durable_sequence, !state.borrow().offsets.is_empty());
+        let stored = state.borrow().last_durable_sequence;
+        let must_exist = !state.borrow().offsets.is_empty();
         let disk = self.dir().shared.platform().disk();
         let file =
             read_offsets_file(disk, &self.dir().location.dir, OnUnreadable::CountAsDamage).await?;
@@ -293,9 +294,10 @@ impl<O: PartitionWithOffsets> OffsetWriter<O> {
     /// Writes `entries`. While lost offsets have yet to be restored from the bucket, the new file
     /// would look complete to the next startup, so a marker file records that it is not.
     async fn write_entries(&mut self, entries: Vec<OffsetEntry>) -> Result<(), IoError> {
-        let (dir, state) = (self.owner.dir(), &self.owner.consumer_offsets().state);
-        let (is_partial, is_marked) =
-            (self.owner.awaits_offset_restore(), state.borrow().has_incomplete_offsets_marker);
+        let dir = self.owner.dir();
+        let state = &self.owner.consumer_offsets().state;
+        let is_partial = self.owner.awaits_offset_restore();
+        let is_marked = state.borrow().has_incomplete_offsets_marker;
         if is_partial && !is_marked {
             boxed(dir.create_marker_file(INCOMPLETE_OFFSETS_MARKER)).await?;
             state.borrow_mut().has_incomplete_offsets_marker = true;
@@ -326,8 +328,8 @@ impl<O: PartitionWithOffsets> OffsetWriter<O> {
     /// Stores all current offsets durably, and responds to the requests that wait for that.
     pub(super) async fn store_offsets_and_notify_waiters(&mut self) -> Result<(), IoError> {
         let inner = Rc::clone(&self.owner);
-        let (state, entries) =
-            (&inner.consumer_offsets().state, inner.consumer_offsets().entries());
+        let state = &inner.consumer_offsets().state;
+        let entries = inner.consumer_offsets().entries();
         let OffsetsState {
             last_change_sequence: change,
             last_written_sequence: last_written_change,

@@ -141,10 +141,12 @@ pub(crate) async fn read_blocks<F: File>(
     len: usize,
 ) -> Result<BlocksRead, IoError> {
     const READ_STEP_BYTES: usize = 4 << 20;
-    let (mut bytes, mut unreadable) = (Vec::with_capacity(len.next_multiple_of(BLOCK)), Vec::new());
+    let mut bytes = Vec::with_capacity(len.next_multiple_of(BLOCK));
+    let mut unreadable = Vec::new();
     // After a failed read, single blocks are read up to `single_blocks_end`, to find the unreadable
     // ones.
-    let (mut at, mut single_blocks_end) = (0, 0);
+    let mut at = 0;
+    let mut single_blocks_end = 0;
     while at < len && at == bytes.len() {
         let step = if at < single_blocks_end {
             BLOCK

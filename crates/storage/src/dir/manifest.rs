@@ -204,7 +204,8 @@ impl<P: Platform> PartitionDir<P> {
             Err(ManifestError::BothDamaged { .. }) => return Ok(LoadedManifest::Damaged),
             Err(why) => return Err(OpenError::Manifest { path, why }),
         };
-        let (found, expected) = (newer.tiered.local.incarnation, self.location.incarnation);
+        let found = newer.tiered.local.incarnation;
+        let expected = self.location.incarnation;
         if found != expected {
             return Err(OpenError::OtherIncarnation {
                 dir: self.location.dir.clone(),
@@ -212,10 +213,8 @@ impl<P: Platform> PartitionDir<P> {
                 expected,
             });
         }
-        let (bounds, older) = (
-            ManifestBounds::from_manifest(newer),
-            PartitionManifest::pick(if slot == Slot::A { b } else { a }, &[]),
-        );
+        let bounds = ManifestBounds::from_manifest(newer);
+        let older = PartitionManifest::pick(if slot == Slot::A { b } else { a }, &[]);
         let older = older.ok().flatten().map(|(older, _)| ManifestBounds::from_manifest(older));
         Ok(LoadedManifest::Valid(ManifestState {
             bounds,
@@ -371,7 +370,8 @@ impl<P: Platform> PartitionDir<P> {
         let ManifestBounds { local_start_offset: first_offset, durable_mark: mark, .. } = bounds;
         assert!(bounds.start_offset <= first_offset, "only retained offsets are local");
         assert!(first_offset <= mark.next_offset, "only durable offsets are trimmed or evicted");
-        let (shared, path) = (&self.shared, self.path(MANIFEST_FILE));
+        let shared = &self.shared;
+        let path = self.path(MANIFEST_FILE);
         let file = match shared.open_file(&path, how).await {
             Err(error) if error.is_not_found() => {
                 boxed(self.create_manifest()).await?;
@@ -383,7 +383,8 @@ impl<P: Platform> PartitionDir<P> {
         let mut buf = shared.alloc_with_retry(SLOT_LEN, &path).await?;
         let manifest = bounds.to_manifest(sequence, self.location.incarnation);
         buf.as_mut().copy_from_slice(&manifest.encode());
-        let (class, kind) = (IoClass::Metadata, IoKind::write(how.dsync));
+        let class = IoClass::Metadata;
+        let kind = IoKind::write(how.dsync);
         shared.write_at(class, kind, &file, buf.freeze(SLOT_LEN), slot.position()).await?;
         file.close().await
     }
@@ -405,8 +406,8 @@ mod tests {
         let place = Location { root: "/".into(), dir: "/".into(), partition_id: 0, incarnation: 1 };
         let dir = PartitionDir::new(shared, Rc::new(place));
         let first = empty_segment_mark(0, 0);
-        let (within, next) =
-            (Mark { position: 400, next_offset: 1, ..first }, empty_segment_mark(1, 0));
+        let within = Mark { position: 400, next_offset: 1, ..first };
+        let next = empty_segment_mark(1, 0);
         sim.run(async {
             let mut manifest = ManifestState::new(ManifestBounds::empty(first));
             dir.commit_manifest(&mut manifest, ManifestBounds::empty(first)).await.unwrap();

@@ -27,8 +27,8 @@ impl<P: Platform> PartitionDir<P> {
         segment: u64,
         has_original: bool,
     ) -> Result<Option<PathBuf>, IoError> {
-        let (log, complete) =
-            (segment_file_name(segment), SegmentNote::Repaired.file_name(segment));
+        let log = segment_file_name(segment);
+        let complete = SegmentNote::Repaired.file_name(segment);
         self.rename(TEMPORARY_FILE, &complete).await?;
         self.remove(&index_file_name(segment)).await?;
         self.sync().await?;
@@ -41,7 +41,8 @@ impl<P: Platform> PartitionDir<P> {
             }
             self.rename(&complete, &log).await
         };
-        let (swapped, kept) = (swapped.await, kept.as_ref().map(|name| self.path(name)));
+        let swapped = swapped.await;
+        let kept = kept.as_ref().map(|name| self.path(name));
         if let (Err(_), Some(kept)) = (&swapped, &kept) {
             // Move the original back, because even a poisoned partition still serves it.
             let _ = self.disk().rename(kept, &self.path(&log)).await;

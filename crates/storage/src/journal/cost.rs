@@ -96,10 +96,8 @@ impl JournalCostEstimator {
     /// Whether the journal is cheaper than segment writes for this period's batches. Returns `None`
     /// if it makes no difference.
     fn is_journal_cheaper(&self, is_awaited: bool, device: DeviceCapacity) -> Option<bool> {
-        let (bytes, writes) = (
-            self.counts.total_batch_bytes as f64,
-            self.counts.writes_needed_without_journal as f64,
-        );
+        let bytes = self.counts.total_batch_bytes as f64;
+        let writes = self.counts.writes_needed_without_journal as f64;
         let margin = if self.periods_left_using_journal > 0 {
             JOURNAL_SWITCH_HYSTERESIS_FACTOR
         } else {
@@ -202,8 +200,8 @@ impl CostModel {
         // the journal and its segment.
         let stays = batch.was_previous_batch_journaled
             && self.estimators[usize::from(!is_awaited)].periods_left_using_journal > 0;
-        let (class, period) =
-            (&mut self.estimators[usize::from(is_awaited)], now_us / MEASUREMENT_PERIOD_US);
+        let class = &mut self.estimators[usize::from(is_awaited)];
+        let period = now_us / MEASUREMENT_PERIOD_US;
         if period != class.period_number {
             class.begin_period(period, is_awaited, device);
         }

@@ -89,7 +89,8 @@ impl<P: Platform> JournalFile<P> {
     /// Extends a ring of `from` bytes to the size in `head`, durably, and then stores `head`.
     /// Returns false, and stores nothing, if the space cannot be spared or allocated.
     pub(super) async fn grow(&self, from: u64, head: JournalHead) -> Result<bool, IoError> {
-        let (needed, free) = (head.size * u64::from(head.shards), self.handle.free_bytes().await);
+        let needed = head.size * u64::from(head.shards);
+        let free = self.handle.free_bytes().await;
         if !free.is_ok_and(|free| needed <= free / JournalConfig::FREE_SPACE_TO_JOURNAL_RATIO_MIN) {
             return Ok(false);
         }
@@ -125,7 +126,8 @@ impl<P: Platform> JournalFile<P> {
     ) -> Result<(), IoError> {
         let file = if durability.is_synced() { &self.dsync_handle } else { &self.handle };
         let kind = IoKind::write(durability.is_synced());
-        let (mut done, len) = (0, (range.end - range.start) as usize);
+        let mut done = 0;
+        let len = (range.end - range.start) as usize;
         while done < len {
             // Retry on a timeout: like an append, a journal write waits indefinitely for a buffer.
             let Ok(mut buf) = self.shared.alloc_up_to(len - done, &self.path).await else {

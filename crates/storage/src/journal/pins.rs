@@ -90,7 +90,8 @@ impl BacklogRegistry {
         self.backlog_bytes += entry.bytes.len() as u64;
         let mut backlog = owner.backlog.borrow_mut();
         if backlog.first().is_none() {
-            let (partition, pin) = (Some(owner.partition), Some(entry.ring_position));
+            let partition = Some(owner.partition);
+            let pin = Some(entry.ring_position);
             let backlog = Rc::clone(owner.backlog);
             let registered = RegisteredBacklog {
                 backlog,
@@ -195,7 +196,8 @@ impl BacklogRegistry {
     pub(super) fn register_recovered_backlog(&mut self, incarnation: u64, replay: Replay) {
         if !replay.entries.is_empty() {
             let backlog = Rc::new(RefCell::new(Backlog::new(replay.entries)));
-            let (is_unsynced, salt) = (replay.is_unsynced, Some(replay.journal_salt));
+            let is_unsynced = replay.is_unsynced;
+            let salt = Some(replay.journal_salt);
             let registered = RegisteredBacklog {
                 backlog,
                 partition: None,

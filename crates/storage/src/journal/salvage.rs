@@ -27,7 +27,8 @@ pub(super) fn salvage_batches(
     lost: &Range<u64>,
 ) -> Vec<SalvagedBatch> {
     let groups = (align_down(lost.start)..lost.end).step_by(BLOCK);
-    let (mut found, mut position) = (Vec::new(), lost.start);
+    let mut found = Vec::new();
+    let mut position = lost.start;
     for first in [lost.start].into_iter().chain(groups.map(|at| at + journal_group::LEN as u64)) {
         position = position.max(first);
         while position < lost.end

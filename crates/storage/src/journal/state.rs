@@ -561,7 +561,8 @@ impl JournalState {
     }
 
     fn publish_progress(&mut self) {
-        let (written, synced) = (self.ring().written_position, self.ring().durable_position());
+        let written = self.ring().written_position;
+        let synced = self.ring().durable_position();
         self.progress.written_position.set(written);
         self.progress.synced_position.set(synced);
     }

@@ -79,7 +79,8 @@ mod tests {
     /// Returns the estimator after many rounds of 64 appends that take `append_us` each, with
     /// writes of 200 microseconds.
     fn warmed_up_estimator(append_us: u64) -> AppendWriteOverlapEstimator {
-        let (mut overlap, mut now_us) = (AppendWriteOverlapEstimator::default(), 0);
+        let mut overlap = AppendWriteOverlapEstimator::default();
+        let mut now_us = 0;
         for _ in 0..100 {
             for _ in 0..64 {
                 now_us += append_us;

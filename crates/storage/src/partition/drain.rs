@@ -224,7 +224,8 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
             return;
         }
         let platform = self.shared.platform();
-        let (sleep, weak) = (platform.clock().sleep(after), Rc::downgrade(self));
+        let sleep = platform.clock().sleep(after);
+        let weak = Rc::downgrade(self);
         platform.spawn().spawn(async move {
             sleep.await;
             let Some(inner) = weak.upgrade() else { return };
@@ -253,7 +254,8 @@ fn drain_with_retry_delay<P: Platform, A: AppendResponder>(
     inner: &Rc<Inner<P, A>>,
     retry_after: Duration,
 ) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
-    let (inner, (promise, done)) = (Rc::clone(inner), Promise::new());
+    let inner = Rc::clone(inner);
+    let (promise, done) = Promise::new();
     let draining = DrainGuard::begin(&inner);
     let end = inner.appender.borrow().watermarks().appended();
     inner.update_appender(|appender| appender.begin_drain(promise));

@@ -206,7 +206,8 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// all of its messages. After `true` or an error, nothing more may be stored in that segment.
     pub(super) async fn empty_active_file_if_hidden(&self, end: Mark) -> Result<bool, IoError> {
         let Some(mut lock) = self.files.checkpoints.lock_manifest().await else { return Ok(false) };
-        let (bounds, file) = (lock.manifest.bounds(), self.active_file());
+        let bounds = lock.manifest.bounds();
+        let file = self.active_file();
         let is_due = bounds.visible_start_offset >= end.next_offset
             && !self.shared.has_replicas()
             && self.files.deletion_permit(self.requested_trim_reason()).is_ok()

@@ -34,7 +34,8 @@ impl<P: Platform, A: AppendResponder> HandleHolder for Inner<P, A> {
         }
         let active = self.active_file.borrow_mut().take();
         let ActiveSegmentHandle { file, permit } = active.expect("the file was checked above");
-        let (permit, inner) = (permit.into_closing(), Rc::clone(&self));
+        let permit = permit.into_closing();
+        let inner = Rc::clone(&self);
         self.spawn_with_panic_cleanup(Appender::on_idle_file_closed, async move {
             inner.close_idle_file(file, permit).await
         });
@@ -133,7 +134,8 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
         {
             return;
         }
-        let (active_files, spawn) = (Rc::clone(active_files), self.shared.platform().spawn());
+        let active_files = Rc::clone(active_files);
+        let spawn = self.shared.platform().spawn();
         let yielded = spawn.yield_now();
         spawn.spawn(async move {
             yielded.await;

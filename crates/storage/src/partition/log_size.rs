@@ -53,7 +53,8 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
 
     /// The size of the log, as far as it is known without I/O.
     pub fn known_figures(&self) -> LogSize {
-        let (view, appender) = (&self.inner.view, self.inner.appender.borrow());
+        let view = &self.inner.view;
+        let appender = self.inner.appender.borrow();
         let segments = view.segments.borrow();
         let sealed: u64 = segments.sealed_file_sizes().flatten().sum();
         let evicted = view.remote.as_ref().map_or(0, |remote| {
@@ -63,7 +64,8 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
                 .map(|segment| segment.bytes)
                 .sum()
         });
-        let (active, end) = (appender.appended_end().position, view.visible_end());
+        let active = appender.appended_end().position;
+        let end = view.visible_end();
         LogSize {
             segments: self.inner.segment_count(),
             bytes: (evicted + sealed + active + appender.undrained_bytes() as u64)
@@ -80,8 +82,10 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
 impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// The bytes of the retained batches below the visible start, as far as they are known.
     fn hidden_bytes(&self) -> u64 {
-        let (view, segments) = (&self.view, self.view.segments.borrow());
-        let (start, active) = (view.visible_start.get(), self.appender.borrow().appended_end());
+        let view = &self.view;
+        let segments = self.view.segments.borrow();
+        let start = view.visible_start.get();
+        let active = self.appender.borrow().appended_end();
         if start <= self.appender.borrow().start_offset() {
             return 0;
         }
@@ -120,7 +124,8 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// whole segment counts as visible.
     pub(super) async fn measure_hidden_prefix(&self) {
         let Some(segment) = self.segment_with_unmeasured_prefix() else { return };
-        let (log, visible_start) = (&self.files, self.view.visible_start.get());
+        let log = &self.files;
+        let visible_start = self.view.visible_start.get();
         let locate = async {
             let hint = log.index_entry_at_or_below(segment, visible_start).await;
             let file = boxed(log.open_segment_file(segment)).await.ok()??;

@@ -340,7 +340,8 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         let published = opened.dir_metadata.bucket_manifest_copy.as_ref();
         let had_bucket = published.is_some();
         let visible_start = visible_start.max(published.map_or(0, |it| it.visible_start));
-        let (location, config) = (Rc::new(location), shared.intern_config(config));
+        let location = Rc::new(location);
+        let config = shared.intern_config(config);
         let instance = shared.register_partition_instance();
         let mut appender = Appender::new(
             location.partition_id,
@@ -603,7 +604,8 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
             .status
             .conditions()
             .with_membership(Condition::Refilling, missing_messages > 0);
-        let (appender, watermarks) = (inner.appender.borrow(), self.visible_watermarks());
+        let appender = inner.appender.borrow();
+        let watermarks = self.visible_watermarks();
         PartitionStats {
             missing_messages,
             readable_messages: self.readable_end().saturating_sub(watermarks.start()),

@@ -161,7 +161,8 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
     async fn long_poll(self: &Rc<Self>, reader: ReaderKind, query: PollQuery) -> PollResult<P> {
         let query = self.resolve_start_from_end(reader, query);
         let mut timeout = pin!(self.shared.platform().clock().sleep(query.max_wait));
-        let (mut has_timed_out, mut has_waited) = (false, false);
+        let mut has_timed_out = false;
+        let mut has_waited = false;
         loop {
             let changed = self.readable_end_changed.wait();
             let mut polled = self.poll_once(reader, query).await?;
@@ -249,7 +250,8 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
                 .readable_offsets(reader)
                 .map(|now| poll.is_outdated(now.start, self.file_versions()))
         };
-        let (wanted, repairer) = (poll.wanted_offset(), self.repairer());
+        let wanted = poll.wanted_offset();
+        let repairer = self.repairer();
         if reader != ReaderKind::Replicator
             && self.is_unexpected_offset_gap(&error, wanted)
             && !is_outdated()?

@@ -109,7 +109,8 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
     }
 
     fn set_removed_condition(self: &Rc<Self>, path: Option<&Path>) {
-        let (status, is_removed) = (&self.view.status, path.is_some());
+        let status = &self.view.status;
+        let is_removed = path.is_some();
         // Ignore a closed partition: a deletion, purge or truncation closes it first, and then
         // removes files on purpose.
         if status.has_condition(Condition::Closed)

@@ -77,8 +77,8 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
         let inner = &self.inner;
-        let (location, config) =
-            (inner.view.location.as_ref().clone(), inner.config.as_ref().clone());
+        let location = inner.view.location.as_ref().clone();
+        let config = inner.config.as_ref().clone();
         if inner.view.status.has_condition(Condition::DirectoryLost) {
             return boxed(Self::open_lost(inner.shared.clone(), location, config)).await;
         }

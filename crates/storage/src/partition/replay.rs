@@ -61,10 +61,8 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
             boxed(Self::finish_opening(shared, location, config, start, &mut report)).await
         } else {
             let is_damaged = !report.damage.is_empty();
-            let (salt, tears) = (
-                journal.replayed_journal_salt(location.incarnation),
-                &start.opened.dir_metadata.tears,
-            );
+            let salt = journal.replayed_journal_salt(location.incarnation);
+            let tears = &start.opened.dir_metadata.tears;
             let OpenedLog { end, unsynced_from, .. } = start.opened;
             let superseded = entries.split_off(
                 entries.len() - start.opened.dir_metadata.superseded_journal_batch_count,
@@ -75,7 +73,8 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
                 .extend(superseded.into_iter().filter(|entry| !entry.bytes.is_empty()));
             boxed(Self::replay(shared, journal, location, config, start, plan, &mut report)).await?
         };
-        let (inner, bounds) = (&partition.inner, partition.bounds());
+        let inner = &partition.inner;
+        let bounds = partition.bounds();
         let fork = Fork { offset: bounds.end, epoch: bounds.last_timestamp.saturating_add(1) };
         if inner.journal_link().journal.take_pending_history_fork(inner.view.location.incarnation)
             && !inner.shared.has_replicas()

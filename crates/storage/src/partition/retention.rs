@@ -172,7 +172,8 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         rule: Retention,
         wait: &mut Option<RetentionWait>,
     ) -> Result<Trimmed, TrimError> {
-        let (policy, blocker) = (self.inner.policy.get(), &self.inner.retention_blocker);
+        let policy = self.inner.policy.get();
+        let blocker = &self.inner.retention_blocker;
         let reason = DeletionReason::Retention { keeps_unconsumed: !policy.ignore_consumers };
         let coordinator = self.inner.shared.coordinator();
         let settings_version = blocker.append_refusal.settings_version();
@@ -274,9 +275,11 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Returns the segments that one retention pass may delete. Their age is judged at the current
     /// time, or at `latest_us` if that is earlier. Reports a consumer that blocks their deletion.
     async fn segments_due_for_deletion(&self, rule: Retention, latest_us: u64) -> DueSegments {
-        let (policy, mut sealed) = (self.inner.policy.get(), self.visible_sealed_segments().await);
+        let policy = self.inner.policy.get();
+        let mut sealed = self.visible_sealed_segments().await;
         let clock = self.inner.shared.platform().clock();
-        let (wall_us, now_us) = (clock.now_us(), clock.settled_us().min(latest_us));
+        let wall_us = clock.now_us();
+        let now_us = clock.settled_us().min(latest_us);
         let unknown_age_offset = match rule.expiry {
             Some(_) => self.inner.files.bound_unknown_timestamps(&mut sealed).await,
             None => None,
@@ -365,7 +368,8 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// The consumers that have not read all of the `count` oldest sealed segments, slowest first.
     /// At most 16 are returned.
     pub async fn holders(&self, count: u32) -> Vec<RetentionHold> {
-        let (due, mut offsets) = (self.oldest_segments(count).await, self.retention_holders());
+        let due = self.oldest_segments(count).await;
+        let mut offsets = self.retention_holders();
         sort::by_key(&mut offsets, |(_, offset)| *offset);
         offsets
             .into_iter()

@@ -171,7 +171,9 @@ fn activate_next_segment<P: Platform, A: AppendResponder>(
     inner.update_appender(|appender| appender.on_rolled(mark, 0));
     inner.view.counters.add(|c| &c.sealed_segments, 1);
     inner.report_space_available();
-    let (segment, bytes, next) = (sealed.segment, sealed.position, mark.segment);
+    let segment = sealed.segment;
+    let bytes = sealed.position;
+    let next = mark.segment;
     inner.shared.notify_observer(&Notice::Sealed { segment, bytes, next });
     index
 }

@@ -94,7 +94,8 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         offset: u64,
         meter: &ScrubMeter,
     ) -> Result<Scrubbed, LogError> {
-        let (inner, repairer) = (&self.inner, self.inner.repairer());
+        let inner = &self.inner;
+        let repairer = self.inner.repairer();
         let scrub = Scrub {
             inner,
             repairer,
@@ -235,7 +236,8 @@ impl<P: Platform, A: AppendResponder> Scrub<'_, P, A> {
         tiering: &Rc<Tiering<P>>,
         mut offsets: Range<u64>,
     ) -> Result<(), TierError> {
-        let (inner, Tiering { tier, remote, .. }) = (self.inner, &**tiering);
+        let inner = self.inner;
+        let Tiering { tier, remote, .. } = &**tiering;
         loop {
             let is_next = |it: &&RemoteSegment| it.base >= offsets.start;
             let segment =

@@ -88,7 +88,8 @@ impl<P: Platform> LogFiles<P> {
         let firsts: Vec<u64> = self.segments.borrow().first_offsets().collect();
         let mut sealed = Vec::with_capacity(firsts.len());
         for pair in firsts.windows(2) {
-            let (first_offset, end_offset) = (pair[0], pair[1]);
+            let first_offset = pair[0];
+            let end_offset = pair[1];
             let known = self.segments.borrow().sealed_info(first_offset);
             let MeasuredFile { bytes, last_timestamp } = match known {
                 Some(info) => MeasuredFile {

@@ -62,9 +62,12 @@ impl Snapshot {
 
     /// Like [`Snapshot::restored_files`], but keeps the visible start.
     pub fn files_from_bucket(remote: PublishedManifest, groups: &[u32]) -> Vec<(String, Vec<u8>)> {
-        let (visible_start_offset, mut remote) = (remote.first_visible_offset(), remote.manifest);
-        let (end, last_timestamp) = (remote.end(), remote.last_timestamp);
-        let (incarnation, mark) = (remote.incarnation, empty_segment_mark(end, last_timestamp));
+        let visible_start_offset = remote.first_visible_offset();
+        let mut remote = remote.manifest;
+        let end = remote.end();
+        let last_timestamp = remote.last_timestamp;
+        let incarnation = remote.incarnation;
+        let mark = empty_segment_mark(end, last_timestamp);
         let lowered = |entry: OffsetEntry| {
             Some(OffsetEntry { offset: entry.offset.min(end.checked_sub(1)?), ..entry })
         };
@@ -426,7 +429,8 @@ impl<P: Platform, A: AppendResponder> Inner<P, A> {
     /// Finds the offset ranges that the files of `snapshot` should hold but do not. New damage is
     /// recorded in the snapshot and in the partition.
     async fn compare_with_files(&self, snapshot: &mut Snapshot) -> Result<(), AppendError> {
-        let (log, end) = (&self.files, snapshot.end());
+        let log = &self.files;
+        let end = snapshot.end();
         let bases = [&snapshot.sealed_base_offsets[..], &[end.segment]].concat();
         let mut holes = [
             log.evicted_offsets_missing_from_bucket(),

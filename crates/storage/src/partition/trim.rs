@@ -115,8 +115,8 @@ async fn trim<P: Platform, A: AppendResponder>(
         true => up_to.min(first_needed()).min(offsets.first_needed_offset_after_crash()),
         false => up_to,
     };
-    let (durable, start) =
-        (inner.appender.borrow().durable_end(), inner.appender.borrow().start_offset());
+    let durable = inner.appender.borrow().durable_end();
+    let start = inner.appender.borrow().start_offset();
     // Never delete a segment that is not fully durable, even if another segment follows it.
     let up_to = up_to.min(durable.segment).min(inner.view.visible_end_limit.get());
     let Some((first, permit)) = start_offset_after_trim(inner, up_to).zip(permit) else {

@@ -59,7 +59,8 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         let (files_in_place, _suspension) = self.quiesce().await?;
         let (Cut::Truncate(offset) | Cut::Reset(offset)) = cut;
         let last = self.inner.appender.borrow().appended_end();
-        let (start, end) = (self.watermarks().start(), last.next_offset);
+        let start = self.watermarks().start();
+        let end = last.next_offset;
         let visible = self.inner.view.visible_end_limit.get().clamp(start, end);
         // Evicted batches were visible when they were uploaded, and must not be truncated. The
         // visible end is not stored, so after a restart it may be below them.
@@ -192,7 +193,8 @@ impl<P: Platform> LogFiles<P> {
                 .await?
                 .map(|_| empty_segment_mark(segment, 0)));
         };
-        let (base_offset, position) = (run.offsets.start, run.positions.start);
+        let base_offset = run.offsets.start;
+        let position = run.positions.start;
         let from = IndexEntry { base_offset, base_timestamp: 0, position };
         let end = offset.min(run.offsets.end);
         let last = self.find_batch_before(end, Some(from)).await?;

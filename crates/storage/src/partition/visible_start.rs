@@ -46,7 +46,8 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         offset: u64,
     ) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
         let flushed = (offset > self.watermarks().durable()).then(|| self.flush(Ack::Durable));
-        let ((promise, done), partition) = (Promise::new(), self.clone());
+        let (promise, done) = Promise::new();
+        let partition = self.clone();
         let running = self.inner.running_trims.begin_task();
         let unstored = self.inner.unstored_trims.begin_task();
         self.inner.spawn(async move {
@@ -98,7 +99,8 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
     }
 
     async fn store_visible_start(&self, offset: u64) -> Result<(), TrimError> {
-        let (inner, reason) = (&self.inner, self.inner.requested_trim_reason());
+        let inner = &self.inner;
+        let reason = self.inner.requested_trim_reason();
         if let DeletionReason::TrimRequested { .. } = reason {
             inner.view.status.wait_until_allowed_or_refused(Operation::Trim).await;
         }

@@ -14,7 +14,8 @@ pub(super) fn serve_from_backlog<P: Platform>(
     selection: &mut PollSelection<BytesOf<P>>,
 ) {
     let Some(backlog) = &view.backlog else { return };
-    let (backlog, mut run) = (backlog.borrow(), Vec::new());
+    let backlog = backlog.borrow();
+    let mut run = Vec::new();
     for entry in backlog.entries_ending_after(selection.next_offset()) {
         let bytes = &entry.bytes[..];
         match selection.offer_batch(entry.base_offset, entry.message_count, bytes.len() as u64) {

@@ -58,7 +58,8 @@ mod tests {
         (0..1000).for_each(|n| builder.push(Message::new(&vec![1; 1 + n % 7])).unwrap());
         let bytes = builder.finish().unwrap();
         let batch = UnverifiedBatch::new(&bytes).unwrap().verify_layout().unwrap();
-        let (slices, reads) = (BatchSlicer::default(), Cell::new(0));
+        let slices = BatchSlicer::default();
+        let reads = Cell::new(0);
         for first in (0..1000).step_by(10) {
             let slice = slices.slice(first..first + 10, |at, into| {
                 reads.update(|reads| reads + 1);

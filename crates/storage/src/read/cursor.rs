@@ -158,7 +158,8 @@ impl<P: Platform> Cursor<P> {
         if left == 0 {
             return Ok(None);
         }
-        let (mut need, mut is_retry) = (left.min(BATCH_HEADER_LEN as u64), false);
+        let mut need = left.min(BATCH_HEADER_LEN as u64);
+        let mut is_retry = false;
         loop {
             let window = self.load_window(need, demand).await.map_err(ReadFault::Io)?;
             let bytes = window.bytes().expect("the window is loaded");

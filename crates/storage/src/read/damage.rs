@@ -53,7 +53,8 @@ pub(super) fn fault_to_poll_error<P: Platform>(
     wanted: u64,
     next_intact: Option<ReadPosition>,
 ) -> PollError {
-    let (view, segment) = (&cursor.source.view, cursor.source.segment_base_offset);
+    let view = &cursor.source.view;
+    let segment = cursor.source.segment_base_offset;
     let next_segment = || view.segments.borrow().next_base_offset(segment);
     let journaled = || {
         let first = view.query_backlog(|backlog| backlog.first().map(|first| first.base_offset));
@@ -88,8 +89,10 @@ pub(super) fn fault_to_poll_error<P: Platform>(
 pub(super) async fn next_intact_batch<P: Platform>(
     cursor: &Cursor<P>,
 ) -> Result<Option<ReadPosition>, IoError> {
-    let (source, mut at) = (&cursor.source, cursor.next_batch_at.position);
-    let (view, written) = (&source.view, source.view.writer_view.extent().written_end);
+    let source = &cursor.source;
+    let mut at = cursor.next_batch_at.position;
+    let view = &source.view;
+    let written = source.view.writer_view.extent().written_end;
     let sealed_end = view.segments.borrow().next_base_offset(source.segment_base_offset);
     let (offset_end, end) =
         sealed_end.map_or((written.next_offset, written.position), |it| (it, u64::MAX));
@@ -111,7 +114,8 @@ pub(super) async fn next_intact_batch<P: Platform>(
         }
         _ => {}
     };
-    let (mut step, mut unreadable) = (BLOCK as u64, 0);
+    let mut step = BLOCK as u64;
+    let mut unreadable = 0;
     while first.get().is_none() && at < end && unreadable < 2 * BAD_BLOCKS_SKIPPED_SINGLY_MAX {
         let len = (align_down(at) + step).min(end) - at;
         let bytes = match source.read_uncached(at, len).await {

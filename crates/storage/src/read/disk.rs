@@ -31,7 +31,8 @@ pub(super) async fn serve_from_segment<P: Platform>(
     let wanted = selection.next_offset();
     let hint = view.reader_hints.borrow_mut().take(wanted, segment);
     let _reading = view.reader_hints.borrow().track_active_poll();
-    let (mut looked_up, mut reader) = (hint.is_none(), refresh_reader_hint(view, hint));
+    let mut looked_up = hint.is_none();
+    let mut reader = refresh_reader_hint(view, hint);
     let source = SegmentSource::open_with_hint(view, segment, &reader).await?;
     let start = match looked_up {
         true => source.scan_start_from_index(|index| index.entry_at_or_below_offset(wanted)),
@@ -46,12 +47,11 @@ pub(super) async fn serve_from_segment<P: Platform>(
     let mut cursor = Cursor::new(source, start);
     let mut found = next_batch(&mut cursor, &want, wanted).await?;
     let after = view.segments.borrow().next_base_offset(segment);
-    let (mut resume_at, run_before) = (None, reader.sequentially_read_bytes);
+    let mut resume_at = None;
+    let run_before = reader.sequentially_read_bytes;
     while let Some(batch) = found {
-        let (begin, end) = (
-            cursor.next_batch_at.position - batch.header.batch_length,
-            cursor.next_batch_at.position,
-        );
+        let begin = cursor.next_batch_at.position - batch.header.batch_length;
+        let end = cursor.next_batch_at.position;
         let taken =
             select_from_batch(selection, &view.slicer, &batch, cursor.window_memory_bytes(), held);
         if taken > 0 && std::mem::take(&mut looked_up) {
@@ -191,7 +191,8 @@ fn estimate_read_demand<S: corelog_io::SharedBytes>(
     skip_bytes: u64,
     reader: &ReaderHint,
 ) -> ReadDemand {
-    let (bytes, until_offset) = (selection.bytes_left() as u64, selection.offset_upper_bound());
+    let bytes = selection.bytes_left() as u64;
+    let until_offset = selection.offset_upper_bound();
     // A poll's byte limit is a poor estimate of how much it will read. A sequential reader's recent
     // rate is a better one.
     let (bytes, sequential_bytes) = if reader.is_counted_as_sequential {

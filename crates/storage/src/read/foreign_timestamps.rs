@@ -281,9 +281,11 @@ mod tests {
         let mut rng = Rng::new(4);
         for round in 0..400 {
             let range = [3, 40, u64::MAX][round % 3];
-            let (step, len) = (rng.between(1, 2_000), rng.between(1, 900));
+            let step = rng.between(1, 2_000);
+            let len = rng.between(1, 900);
             let mut times = TimeIndex { sample_interval_bytes: step, ..TimeIndex::default() };
-            let (mut batches, mut position) = (Vec::new(), 0);
+            let mut batches = Vec::new();
+            let mut position = 0;
             for i in 0..rng.between(1, 3_000) {
                 let climb = if round % 2 == 0 { i } else { 0 };
                 let time = rng.below(range).saturating_add(climb);

@@ -70,7 +70,8 @@ fn add_byte_range_to_selection<P: Platform>(
 
 /// Fills `into` with the bytes at position `from`.
 fn copy_from_tail_buffer<P: Platform>(view: &LogView<P>, from: u64, into: &mut [u8]) {
-    let (to, mut filled) = (from + into.len() as u64, 0);
+    let to = from + into.len() as u64;
+    let mut filled = 0;
     let rest = view.tail_cache.borrow().visit_range(from, to, |bytes, range| {
         into[filled..][..range.len()].copy_from_slice(&bytes.as_ref()[range.clone()]);
         filled += range.len();

@@ -232,7 +232,8 @@ pub(crate) async fn poll<P: Platform>(
     let mut selection = PollSelection::new(from, end, query.max_messages, query.max_bytes);
     selection.keeps_batches_whole = reader == ReaderKind::Replicator;
     selection.batch_bytes_max = reader.batch_bytes_max();
-    let (mut held, mut served) = (view.shared.track_buffers_held_by_poll(), Served::FromMemory);
+    let mut held = view.shared.track_buffers_held_by_poll();
+    let mut served = Served::FromMemory;
     while !selection.is_done() {
         let step = match poll_source_for_offset(view, selection.next_offset(), end) {
             // The source is chosen again after each step, because the batches that follow the
@@ -400,7 +401,8 @@ async fn offset_at_time_in_non_foreign_batches<P: Platform>(
         }
         // The batch is not in the data that was written when the search began. So it is in memory,
         // unless it was written meanwhile.
-        let (mut from, mut found) = (written, None);
+        let mut from = written;
+        let mut found = None;
         if view.query_backlog(|backlog| backlog.contains_offset(written)) {
             (from, found) =
                 view.query_backlog(|all| (all.end_offset(), all.first_offset_at_time(time)));

@@ -151,7 +151,8 @@ impl ReadDemand {
     /// Read-ahead is limited to what was already read in sequence, so a reader that stops early
     /// wastes little. `index_step` is the log's index step.
     pub(crate) fn window_limits(&self, limits: &SharedLimits, index_step: u64) -> WindowLimits {
-        let (window_max, ahead_max) = (limits.read_bytes as u64, limits.read_ahead_bytes as u64);
+        let window_max = limits.read_bytes as u64;
+        let ahead_max = limits.read_ahead_bytes as u64;
         let size = self
             .reply_bytes_left
             .saturating_add(self.leading_bytes_to_skip_max)

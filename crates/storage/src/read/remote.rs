@@ -145,7 +145,8 @@ fn select_fetched<P: Platform>(
     let mut run =
         locations[first].position_in_buffer as usize..locations[first].position_in_buffer as usize;
     for location in &locations[first..] {
-        let (at, len) = (location.position_in_buffer as usize, location.len as usize);
+        let at = location.position_in_buffer as usize;
+        let len = location.len as usize;
         if location.base_offset > selection.next_offset() || at != run.end {
             break;
         }
@@ -182,7 +183,8 @@ pub(crate) async fn offset_at_time_in_bucket<P: Platform>(
             return Ok(None);
         };
         let reader = RemoteSegmentReader::new(view, remote, segment)?;
-        let (tier, object) = (reader.tier, reader.object);
+        let tier = reader.tier;
+        let object = reader.object;
         let older = || {
             tier.with_index(object, FetchReason::Poll, |index| {
                 let older = index.iter().take_while(|entry| entry.base_timestamp < time).last();
@@ -290,7 +292,8 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
     ) -> Result<Self, PollError> {
         view.check_status_allows(Operation::Fetch)?;
         let tier = view.shared.tier().expect("a log without a store refuses to fetch");
-        let (incarnation, partition_id) = (view.location.incarnation, view.location.partition_id);
+        let incarnation = view.location.incarnation;
+        let partition_id = view.location.partition_id;
         Ok(RemoteSegmentReader {
             view,
             remote,
@@ -339,9 +342,11 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
         on_miss: OnMiss,
         attempt: &mut dyn FnMut() -> Result<(), CacheMiss>,
     ) -> Result<(), PollError> {
-        let (tier, clock) = (self.tier, self.tier.platform.clock());
+        let tier = self.tier;
+        let clock = self.tier.platform.clock();
         let timeout = tier.config.read_timeout;
-        let (mut deadline, mut has_timed_out) = (pin!(clock.sleep(timeout)), false);
+        let mut deadline = pin!(clock.sleep(timeout));
+        let mut has_timed_out = false;
         loop {
             let segment = self.object.segment;
             let listed = self.remote.manifest.borrow().holding(segment.base).copied();
@@ -424,7 +429,8 @@ impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
         if !self.object.segment.is_damaged {
             self.remote.escalate_damage_state(self.object.segment.base, DamageState::FoundByPoll);
         }
-        let (segment, resume_offset) = (self.object.segment.base, Some(lost.offsets.end));
+        let segment = self.object.segment.base;
+        let resume_offset = Some(lost.offsets.end);
         PollError::Corrupt { segment, position: lost.position, resume_offset, why: lost.why }
     }
 }

@@ -65,7 +65,8 @@ impl<P: Platform> SegmentSource<P> {
     /// too many readers to keep all their indexes loaded. Each poll would otherwise load a whole
     /// index.
     pub(super) fn index_excerpt(&self, position: u64) -> Option<Rc<SparseIndex>> {
-        let (shared, entries) = (&self.view.shared, self.sealed_index.entries());
+        let shared = &self.view.shared;
+        let entries = self.sealed_index.entries();
         if entries.is_empty() || shared.sequential_readers() <= shared.limits().loaded_indexes / 2 {
             return None;
         }
@@ -363,11 +364,10 @@ impl<P: Platform> SegmentSource<P> {
     /// consumes its last reply. It stops at any fault, which the reader's next poll then finds
     /// itself.
     pub(super) fn spawn_verification_for_next_poll(&self, at: ReadPosition, bytes: u64) {
-        let (view, segment) = (Rc::clone(&self.view), self.segment_base_offset);
-        let (expect, until) = (
-            scan_expectation_for_offset(view.location.partition_id, at.offset),
-            at.position + bytes,
-        );
+        let view = Rc::clone(&self.view);
+        let segment = self.segment_base_offset;
+        let expect = scan_expectation_for_offset(view.location.partition_id, at.offset);
+        let until = at.position + bytes;
         let mut scan = Scan::new(at.position, self.end_position, u64::MAX, expect);
         self.view.shared.platform().spawn().spawn(async move {
             view.shared.wait_for_read_submission().await;

@@ -141,7 +141,8 @@ impl<S: SharedBytes> PollSelection<S> {
         }
         let (low, high) = if self.keeps_batches_whole { (base, batch_end) } else { (low, high) };
         // Both differences are within one batch, so they fit in a `u32`.
-        let (from, to) = ((low - base) as u32, (high - base) as u32);
+        let from = (low - base) as u32;
+        let to = (high - base) as u32;
         self.first_offset.get_or_insert(low);
         self.selected_message_count += to - from;
         self.messages_left = self.messages_left.saturating_sub(to - from);

@@ -102,7 +102,8 @@ pub(super) async fn find_in_non_foreign_batches<P: Platform>(
     segments.drain(..foreign.saturating_sub(1));
     // The batch is in the last segment that is known to begin before `time`, or is the first batch
     // of a later segment.
-    let (mut low, mut high) = (foreign.min(1), segments.len());
+    let mut low = foreign.min(1);
+    let mut high = segments.len();
     while low < high {
         let middle = low + (high - low) / 2;
         match boxed(first_readable_segment(view, &segments[middle..high])).await? {

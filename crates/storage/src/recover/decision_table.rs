@@ -373,7 +373,8 @@ mod tests {
                 RecoveryAction::Truncate => "truncate",
                 RecoveryAction::ContinueInNewSegment => "new segment",
             };
-            let (name, why) = (row.name, row.reason);
+            let name = row.name;
+            let why = row.reason;
             lines.push(format!(
                 "| `{name}` | {stop} | {position} | {following} | {action} | {why} |"
             ));

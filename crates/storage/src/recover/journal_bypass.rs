@@ -35,7 +35,8 @@ pub(super) fn journal_proves_tail_synced(
     journaled: &[BacklogEntry],
     walked: &TailWalkResult,
 ) -> bool {
-    let (stop, tail) = (walked.intact_end.next_offset, walked.trailing_valid_batches());
+    let stop = walked.intact_end.next_offset;
+    let tail = walked.trailing_valid_batches();
     let gap = first_range_that_bypassed_journal(journaled, stop).filter(|gap| gap.start == stop);
     gap.zip(tail.first()).is_some_and(|(gap, first)| gap.contains(&first.first_offset))
 }
@@ -50,7 +51,8 @@ pub(super) fn journal_copies_of_damaged_batches(
     let gap = first_range_that_bypassed_journal(journaled, stop)
         .filter(|gap| gap.start < walked.highest_possible_end.next_offset)?;
     let limit = walked.later_files.first().map_or(gap.start, |later| later.segment.min(gap.start));
-    let (mut bytes, mut next) = (Vec::new(), stop);
+    let mut bytes = Vec::new();
+    let mut next = stop;
     for entry in journaled.iter().skip_while(|entry| entry.base_offset < stop) {
         if entry.base_offset != next || entry.end_offset() > limit || entry.bytes.is_empty() {
             break;
@@ -67,7 +69,8 @@ pub(super) fn is_rest_of_tail_in_journal(
     journaled: &[BacklogEntry],
     walked: &TailWalkResult,
 ) -> bool {
-    let (mut next, mut last_us) = (walked.intact_end.next_offset, walked.intact_end.last_timestamp);
+    let mut next = walked.intact_end.next_offset;
+    let mut last_us = walked.intact_end.last_timestamp;
     let mut position = walked.intact_end.position;
     for entry in
         journaled.iter().skip_while(|entry| entry.base_offset < walked.intact_end.next_offset)

@@ -87,8 +87,8 @@ pub(crate) async fn open<P: Platform>(
     mut journaled: &[BacklogEntry],
     synced_end: Option<Mark>,
 ) -> Result<(OpenedLog<P>, OpenReport), OpenError> {
-    let (dir, clock) =
-        (PartitionDir::new(shared.clone(), Rc::new(location.clone())), shared.platform().clock());
+    let dir = PartitionDir::new(shared.clone(), Rc::new(location.clone()));
+    let clock = shared.platform().clock();
     let mut context = RecoveryContext {
         location,
         config,
@@ -101,7 +101,8 @@ pub(crate) async fn open<P: Platform>(
         disk_writability: DiskWritability::Writable,
         progress: plan::RecoveryProgress::default(),
     };
-    let (mut report, mut fault) = (OpenReport::default(), None);
+    let mut report = OpenReport::default();
+    let mut fault = None;
     let batch_count = journaled.len();
     for round in 0..context.recovery_rounds_max() {
         let reader = DirReader::new(&dir);
@@ -188,7 +189,8 @@ async fn run_recovery_round<P: Platform>(
     mut survey: DirSurvey,
     executor: &mut StepExecutor<'_, P>,
 ) -> Result<Option<OpenedLog<P>>, OpenError> {
-    let (shared, dir) = (&executor.dir.shared, &DirReader::new(executor.dir));
+    let shared = &executor.dir.shared;
+    let dir = &DirReader::new(executor.dir);
     context.progress.is_creating_log = survey.is_new_partition;
     if !context.is_replica && survey.needs_log_end_from_bucket(context.location) {
         survey.fetched_bucket_manifest =

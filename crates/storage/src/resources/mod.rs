@@ -63,7 +63,8 @@ pub struct Shared<P: Platform> {
 
 impl<P: Platform> Clone for Shared<P> {
     fn clone(&self) -> Self {
-        let (inner, scheduler) = (Rc::clone(&self.inner), Rc::clone(&self.scheduler));
+        let inner = Rc::clone(&self.inner);
+        let scheduler = Rc::clone(&self.scheduler);
         Shared { inner, scheduler, observer: self.observer.clone() }
     }
 }
@@ -599,7 +600,8 @@ impl<P: Platform> PartitionResources<P> {
             drop(before);
         }
         self.shared.trim_cache();
-        let (window, file) = (Rc::clone(window), Rc::clone(file));
+        let window = Rc::clone(window);
+        let file = Rc::clone(file);
         let counters = self.counters.clone();
         let class =
             if state == WindowUsageState::ReadAhead { IoClass::ReadAhead } else { IoClass::Poll };

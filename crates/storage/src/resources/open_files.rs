@@ -284,8 +284,8 @@ mod tests {
     fn a_cancelled_waiter_passes_its_permit_to_the_next() {
         let active_files = WriteHandleLimiter::new(1);
         let only = active_files.issue_permit_ignoring_limit();
-        let (mut cancelled, mut remaining) =
-            (Box::pin(active_files.acquire_permit()), pin!(active_files.acquire_permit()));
+        let mut cancelled = Box::pin(active_files.acquire_permit());
+        let mut remaining = pin!(active_files.acquire_permit());
         assert!(poll_once(cancelled.as_mut()).is_none() && poll_once(remaining.as_mut()).is_none());
         drop(cancelled);
         drop(only);
@@ -312,10 +312,9 @@ mod tests {
     #[test]
     fn closing_an_idle_handle_completes_even_with_more_handles_open_than_the_limit() {
         let active_files = WriteHandleLimiter::new(1);
-        let (holder, _above) = (
-            register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit()),
-            active_files.issue_permit_ignoring_limit(),
-        );
+        let holder =
+            register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
+        let _above = active_files.issue_permit_ignoring_limit();
         assert_eq!(poll_once(pin!(active_files.try_close_one_idle_handle())), Some(true));
         assert_eq!((active_files.open_handle_count(), holder.permit.borrow().is_none()), (1, true));
     }

@@ -91,10 +91,8 @@ impl<S: SharedBytes> ReadWindow<S> {
     /// Whether the window will provide `len` bytes from `position`, or all the bytes up to an
     /// earlier end of the file.
     pub(crate) fn covers(&self, position: u64, len: u64) -> bool {
-        let (read_end, need) = (
-            align_up(self.bounds.end_position).min(self.segment_written_end_position),
-            position.saturating_add(len),
-        );
+        let read_end = align_up(self.bounds.end_position).min(self.segment_written_end_position);
+        let need = position.saturating_add(len);
         let is_short = matches!(self.bytes.get(), Some(Some(it)) if it.as_ref().len() < self.len());
         (self.bounds.start_position..read_end).contains(&position) && (need <= read_end || is_short)
     }

@@ -79,7 +79,8 @@ impl SegmentAudit {
         let SegmentExtent { offsets, bytes } = extent;
         let mut audit = SegmentAudit { segment_len: bytes, ..SegmentAudit::default() };
         let mut walk = Walk::new(partition_id, offsets, 0..bytes, hints);
-        let (mut at, mut unreadable_below) = (0, 0);
+        let mut at = 0;
+        let mut unreadable_below = 0;
         while at < bytes {
             let step = if at < unreadable_below { BLOCK as u64 } else { READ_CHUNK_BYTES };
             let len = step.min(bytes - at);
@@ -130,8 +131,8 @@ impl SegmentAudit {
             }
         };
         self.first_timestamp.get_or_insert(last_header.base_timestamp);
-        let (offsets, positions) =
-            (offsets_of(&last_header), position..position + last_header.batch_length);
+        let offsets = offsets_of(&last_header);
+        let positions = position..position + last_header.batch_length;
         if let Some(run) = self.runs.last_mut()
             && (run.offsets.end, run.positions.end) == (offsets.start, position)
         {

@@ -62,7 +62,8 @@ pub(crate) fn truncation_error(at: u64, needed: u64, have: u64) -> FormatError {
 /// Returns the scan's expectation that the next batch begins at `offset`. Timestamps are not
 /// checked, because they may go back in a log adopted from another server.
 pub(crate) fn scan_expectation_for_offset(partition_id: u32, offset: u64) -> Expect {
-    let (partition_id, next_offset) = (Some(partition_id.into()), Some(offset));
+    let partition_id = Some(partition_id.into());
+    let next_offset = Some(offset);
     Expect { partition_id, next_offset, after_timestamp: None, time_may_go_back: true }
 }
 
@@ -234,7 +235,8 @@ pub(crate) async fn find_batch_with_last_offset<F: File>(
     let hint =
         hint.filter(|it| it.base_offset < offsets.end).map(|it| (it.base_offset, it.position));
     for (offset, at) in hint.into_iter().chain([(offsets.start, 0)]) {
-        let (expect, mut max_timestamp_us) = (scan_expectation_for_offset(partition_id, offset), 0);
+        let expect = scan_expectation_for_offset(partition_id, offset);
+        let mut max_timestamp_us = 0;
         let mut walker = BatchWalker::new(Rc::clone(file), at, len, len, expect, READ_CHUNK_BYTES);
         loop {
             let batch = match walker.next().await {

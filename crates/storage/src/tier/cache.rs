@@ -197,7 +197,8 @@ impl RemoteCache {
     ) -> Option<Rc<CacheEntry>> {
         let mut entries = self.entries.borrow_mut();
         let (found, entry) = entries.range(CacheKey { offset: 0, ..key }..=key).next_back()?;
-        let (found, entry) = (*found, Rc::clone(entry));
+        let found = *found;
+        let entry = Rc::clone(entry);
         if entry.is_expired_failure(now_us) {
             entries.remove(&found);
             return None;
@@ -235,7 +236,8 @@ impl RemoteCache {
     ) -> Option<Rc<CacheEntry>> {
         let PlannedEntry { end_offset, len, bytes_read_sequentially_before } = planned;
         let mut bytes = self.used_bytes();
-        let (mut entries, cost) = (self.entries.borrow_mut(), len.max(ENTRY_COST_BYTES_MIN));
+        let mut entries = self.entries.borrow_mut();
+        let cost = len.max(ENTRY_COST_BYTES_MIN);
         let is_protected = |entry: &CacheEntry| match reason {
             FetchReason::ReadAhead => entry.is_still_needed(now_us),
             FetchReason::Poll => entry.is_pinned(now_us),

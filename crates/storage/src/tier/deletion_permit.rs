@@ -156,8 +156,8 @@ impl DeletionPermit {
         if let Verdict::Fail(condition) = local.strictest_verdict(Operation::Trim) {
             return Err(DeletionDenial::PartitionUnusable(condition));
         }
-        let (restrictions, is_set) =
-            (&ownership.restrictions, |flag: &AtomicBool| flag.load(Ordering::Acquire));
+        let restrictions = &ownership.restrictions;
+        let is_set = |flag: &AtomicBool| flag.load(Ordering::Acquire);
         let one_off = is_set(&restrictions.is_one_off_command).then_some(RetentionWait::OneOff);
         let is_owner = !ownership.is_fenced()
             && !restrictions.has_lost_bucket_ownership()

@@ -81,7 +81,8 @@ impl<P: Platform> Tier<P> {
         reason: FetchReason,
     ) -> Result<Rc<CacheEntry>, CacheMiss> {
         let key = CacheKey { incarnation: object.incarnation, kind: EntryKind::Batches, offset };
-        let (now_us, segment) = (self.now_us(), object.segment);
+        let now_us = self.now_us();
+        let segment = object.segment;
         if let Some(entry) = self.cache.entry_containing_offset(key, now_us) {
             return Ok(entry);
         }
@@ -139,7 +140,8 @@ impl<P: Platform> Tier<P> {
         reason: FetchReason,
         query: impl FnOnce(&[IndexEntry]) -> T,
     ) -> Result<T, CacheMiss> {
-        let (segment, now_us) = (object.segment, self.now_us());
+        let segment = object.segment;
+        let now_us = self.now_us();
         let key = CacheKey {
             incarnation: object.incarnation,
             kind: EntryKind::Index,
@@ -181,7 +183,8 @@ impl<P: Platform> Tier<P> {
         if entry.has_started_read_ahead.replace(true) {
             return;
         }
-        let (mut offset, mut ahead) = (entry.end_offset, 0);
+        let mut offset = entry.end_offset;
+        let mut ahead = 0;
         let wanted = (entry.bytes_read_sequentially_before / 8)
             .clamp(1, READ_AHEAD_FULL_SIZE_RANGES_MAX * self.max_fetch_bytes.get());
         for _ in 0..READ_AHEAD_RANGES_MAX {
@@ -204,7 +207,8 @@ impl<P: Platform> Tier<P> {
         entry: &Rc<CacheEntry>,
         fetch: impl AsyncFnOnce(&Self) -> Result<Option<FetchedContent>, StoreError> + 'static,
     ) {
-        let (tier, entry) = (Rc::clone(self), Rc::clone(entry));
+        let tier = Rc::clone(self);
+        let entry = Rc::clone(entry);
         self.platform.spawn().spawn(async move {
             let content = match fetch(&tier).await {
                 Ok(content) => content.unwrap_or(FetchedContent::ObjectMissing),
@@ -236,7 +240,8 @@ impl<P: Platform> Tier<P> {
             let known = hints.clone().unwrap_or_default();
             let mut walk =
                 Walk::new(object.partition_id, offsets.clone(), positions.clone(), known);
-            let (mut locations, mut lost) = (Vec::new(), Vec::new());
+            let mut locations = Vec::new();
+            let mut lost = Vec::new();
             let mut record = |found| match found {
                 Found::Batch(header, position) => locations.push(FetchedBatch {
                     base_offset: header.base_offset,
@@ -291,7 +296,8 @@ impl<P: Platform> Tier<P> {
         &self,
         object: SegmentObject,
     ) -> Result<Option<Vec<IndexEntry>>, StoreError> {
-        let (len, stored) = (object.segment.bytes, boxed(self.download_index(object)).await?);
+        let len = object.segment.bytes;
+        let stored = boxed(self.download_index(object)).await?;
         // In an object uploaded by an earlier release, the index of a damaged segment may end at
         // the damage. Rebuild it if the rest of the segment is too long to fetch at once.
         let last = stored.as_ref().map(|index| index.last().map_or(0, |entry| entry.position));

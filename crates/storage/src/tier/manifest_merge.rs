@@ -118,7 +118,8 @@ mod tests {
     use super::*;
 
     fn remote_segment(base: u64) -> RemoteSegment {
-        let (end, last_timestamp) = (base + 10, base + 9);
+        let end = base + 10;
+        let last_timestamp = base + 9;
         RemoteSegment { base, end, bytes: 100, last_timestamp, ..RemoteSegment::default() }
     }
 

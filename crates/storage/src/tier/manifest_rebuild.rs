@@ -35,7 +35,8 @@ pub(crate) async fn fetch_manifest(
     store: &dyn ObjectStore,
     incarnation: u64,
 ) -> Result<FetchedManifest, TierError> {
-    let (key, mut version) = (manifest_key(incarnation), None);
+    let key = manifest_key(incarnation);
+    let mut version = None;
     // Read twice, so that a corrupted transfer is not mistaken for a damaged object.
     for _ in 0..2 {
         let bytes;
@@ -102,7 +103,8 @@ pub(crate) struct ObjectListing {
 impl ObjectListing {
     pub(crate) async fn load(store: &dyn ObjectStore, incarnation: u64) -> Result<Self, TierError> {
         let objects = BTreeMap::from_iter(store.list(&incarnation.to_string()).await?);
-        let (mut preserved_segments, mut preserved_up_to_generation) = (Vec::new(), None);
+        let mut preserved_segments = Vec::new();
+        let mut preserved_up_to_generation = None;
         for key in objects.keys().filter(|key| is_kept_manifest_key(key)) {
             match RemoteManifest::decode(&store.get(key).await?.0, incarnation) {
                 Ok(manifest) => preserved_segments.extend(manifest.segments),

@@ -228,8 +228,8 @@ impl<P: Platform> Tier<P> {
     }
 
     pub(crate) fn stats(&self) -> TierStats {
-        let (cache_bytes, cache_limit_bytes) =
-            (self.cache.used_bytes(), self.config.cache_bytes as u64);
+        let cache_bytes = self.cache.used_bytes();
+        let cache_limit_bytes = self.config.cache_bytes as u64;
         TierStats { cache_bytes, cache_limit_bytes, ..*self.stats.borrow() }
     }
 }

@@ -171,7 +171,9 @@ impl Bucket {
         owner: Owner,
         now_us: u64,
     ) -> Self {
-        let (min_generation, ended, deleted) = (now_us / 1_000_000, Vec::new(), HashSet::new());
+        let min_generation = now_us / 1_000_000;
+        let ended = Vec::new();
+        let deleted = HashSet::new();
         Bucket {
             store,
             ownership,
@@ -450,7 +452,8 @@ impl Bucket {
         incarnation: u64,
         _: &DeletionPermit,
     ) -> Result<(), TierError> {
-        let (store, key) = (&self.store, manifest_key(incarnation));
+        let store = &self.store;
+        let key = manifest_key(incarnation);
         let mut objects = store.list(&incarnation.to_string()).await?;
         if objects.is_empty() {
             return Ok(());

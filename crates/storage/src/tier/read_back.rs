@@ -94,7 +94,8 @@ impl<P: Platform> Tier<P> {
         pace: &Throttle<'_>,
     ) -> Result<SegmentAudit, TierError> {
         let hints = boxed(self.download_index(object)).await?.unwrap_or_default();
-        let (mut audit, mut walk) = (SegmentAudit::default(), object.new_batch_walk(hints));
+        let mut audit = SegmentAudit::default();
+        let mut walk = object.new_batch_walk(hints);
         let mut record = |found| audit.record_batch_or_lost_range(&found);
         boxed(self.download_log_object(object, pace, &mut |bytes| walk.feed(bytes, &mut record)))
             .await?;
@@ -130,8 +131,8 @@ impl<P: Platform> Tier<P> {
         pace: &Throttle<'_>,
         feed: &mut dyn FnMut(&[u8]),
     ) -> Result<(), TierError> {
-        let (key, len) =
-            (object.segment.key(object.incarnation, FileKind::Log), object.segment.bytes);
+        let key = object.segment.key(object.incarnation, FileKind::Log);
+        let len = object.segment.bytes;
         let _permits = self
             .verification_permits
             .acquire(CHUNKS_IN_FLIGHT_MAX.min(len.div_ceil(DOWNLOAD_CHUNK_BYTES) as usize))
@@ -139,7 +140,8 @@ impl<P: Platform> Tier<P> {
         let range = |at: u64| at..len.min(at + DOWNLOAD_CHUNK_BYTES);
         let request = |at| (at, self.now_us(), self.store.get_range(&key, range(at)));
         let mut requests = (0..len).step_by(DOWNLOAD_CHUNK_BYTES as usize).map(request);
-        let (mut in_flight, mut window) = (VecDeque::new(), 1_usize);
+        let mut in_flight = VecDeque::new();
+        let mut window = 1_usize;
         loop {
             in_flight.extend(requests.by_ref().take(window.saturating_sub(in_flight.len())));
             let Some((at, since_us, piece)) = in_flight.pop_front() else { return Ok(()) };

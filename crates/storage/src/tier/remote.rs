@@ -150,7 +150,8 @@ impl RemoteLog {
     /// The offsets of the published segment that contains `offset` or, if there is none, of the
     /// surrounding gap in the evicted range.
     pub(crate) fn segment_or_gap_offsets_at(&self, offset: u64) -> Range<u64> {
-        let (manifest, local_start) = (self.manifest.borrow(), self.local_start_offset.get());
+        let manifest = self.manifest.borrow();
+        let local_start = self.local_start_offset.get();
         let start =
             self.evicted_segments(offset).last().map_or(manifest.start, |before| before.end);
         match manifest.from(offset).first() {
@@ -187,8 +188,8 @@ impl RemoteLog {
     /// Records that the local copy of `offset` has been repaired, so that it may now replace a
     /// damaged object.
     pub(crate) fn request_object_repair_retry(&self, offset: u64) {
-        let (manifest, mut suspects) =
-            (self.manifest.borrow(), self.damage_state_by_segment_offset.borrow_mut());
+        let manifest = self.manifest.borrow();
+        let mut suspects = self.damage_state_by_segment_offset.borrow_mut();
         if let Some(segment) =
             manifest.holding(offset).filter(|s| s.is_damaged || suspects.contains_key(&s.base))
         {

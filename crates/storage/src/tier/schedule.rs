@@ -101,7 +101,8 @@ impl<P: Platform> Tier<P> {
             return;
         }
         queue.running_worker_count.update(|count| count + 1);
-        let (tier, worker) = (Rc::clone(self), WorkerCountGuard(Rc::clone(self), job));
+        let tier = Rc::clone(self);
+        let worker = WorkerCountGuard(Rc::clone(self), job);
         let work = async move {
             let next = || tier.job_scheduler.queues[job as usize].waiting.borrow_mut().pop_front();
             while let Some(partition) = next() {
@@ -117,7 +118,8 @@ impl<P: Platform> Tier<P> {
     /// Spawns a task that checks every partition four times a second, or once a second if there are
     /// many. The task ends with the shard.
     pub(super) fn spawn_periodic_check(self: &Rc<Self>) {
-        let (tier, clock) = (Rc::downgrade(self), self.platform.clock().clone());
+        let tier = Rc::downgrade(self);
+        let clock = self.platform.clock().clone();
         self.platform.spawn().spawn(async move {
             let mut partitions = 0;
             loop {
@@ -131,8 +133,9 @@ impl<P: Platform> Tier<P> {
     }
 
     async fn queue_due_jobs_and_update_stats(&self) -> usize {
-        let (partitions, mut sum, mut at) =
-            (&self.job_scheduler.partitions, TierStats::default(), 0);
+        let partitions = &self.job_scheduler.partitions;
+        let mut sum = TierStats::default();
+        let mut at = 0;
         for checked in 1_usize.. {
             let Some(partition) = partitions.borrow().get(at).map(Weak::upgrade) else { break };
             match partition.map(|partition| partition.queue_due_jobs(&mut sum)) {

@@ -53,13 +53,15 @@ impl<P: Platform> Tier<P> {
         if local.object.segment.bytes > self.config.part_bytes as u64 {
             return self.upload_in_parts(local, attempts).await;
         }
-        let (mut summary, len) = (local.new_segment_summary(), local.object.segment.bytes as usize);
+        let mut summary = local.new_segment_summary();
+        let len = local.object.segment.bytes as usize;
         let permit = self.upload_memory_permits.acquire(len).await;
         let log = local.read_part(&mut summary, len).await?;
         let SummarizedSegment { mut segment, index } = local.finish(&mut summary).await?;
         segment.attempt = self.attempt_number_for(&segment, attempts);
         attempts.begin(segment);
-        let (key, failure) = (|kind| segment.key(local.object.incarnation, kind), Rc::default());
+        let key = |kind| segment.key(local.object.incarnation, kind);
+        let failure = Rc::default();
         let log = self.store.put(&key(FileKind::Log), log);
         let sent = self.spawn_request(log, permit, Rc::clone(&failure));
         let index = self.store.put(&key(FileKind::Index), index);
@@ -82,7 +84,8 @@ impl<P: Platform> Tier<P> {
         let attempt = previous.map_or_else(|| self.new_attempt_number(), |it| it.attempt);
         let key = |kind| RemoteSegment { attempt, ..planned }.key(incarnation, kind);
         let mut upload = boxed(self.store.upload(&key(FileKind::Log))).await?;
-        let (mut summary, mut sent) = (local.new_segment_summary(), Vec::new());
+        let mut summary = local.new_segment_summary();
+        let mut sent = Vec::new();
         let failure = Rc::new(OnceCell::new());
         while summary.bytes < planned.bytes && failure.get().is_none() {
             let len = (planned.bytes - summary.bytes).min(self.config.part_bytes as u64) as usize;

@@ -40,8 +40,10 @@ impl Metrics {
 
 fn parse_samples(text: &str) -> BTreeMap<String, f64> {
     assert!(text.ends_with('\n'), "the last line has an end");
-    let (mut samples, mut seen) = (BTreeMap::new(), HashSet::new());
-    let (mut family, mut kind) = (String::new(), String::new());
+    let mut samples = BTreeMap::new();
+    let mut seen = HashSet::new();
+    let mut family = String::new();
+    let mut kind = String::new();
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
         if let Some(help) = line.strip_prefix("# HELP ") {

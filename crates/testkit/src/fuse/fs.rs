@@ -71,7 +71,8 @@ impl FuseDisk {
 
     fn mount_with(backing: &Path, point: &Path, direct_io: bool) -> io::Result<FuseDisk> {
         let rules = Arc::new(Rules::default());
-        let (nodes, own) = (Mutex::new(InodeTable::new(backing)), Arc::clone(&rules));
+        let nodes = Mutex::new(InodeTable::new(backing));
+        let own = Arc::clone(&rules);
         let inner = PassthroughState { inodes: nodes, rules: own, supports_direct_io: direct_io };
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("corelog-hostile".to_owned())];
@@ -106,7 +107,9 @@ impl FuseDisk {
     /// and leaves no mount behind.
     pub fn start_watchdog(&self, limit: Duration, what: impl Into<String>) -> WatchdogGuard {
         let (alive, gone) = mpsc::channel();
-        let (rules, point, what) = (Arc::clone(&self.rules), self.mount_point.clone(), what.into());
+        let rules = Arc::clone(&self.rules);
+        let point = self.mount_point.clone();
+        let what = what.into();
         thread::spawn(move || {
             if gone.recv_timeout(limit) == Err(mpsc::RecvTimeoutError::Timeout) {
                 eprintln!("{what}: timed out after {limit:?}; held: {}", rules.stalled_count());

@@ -112,7 +112,8 @@ fn an_s3_error_shows_its_status_and_no_secret() {
     let own = format!("http://{}", server.local_addr().unwrap());
     // Like S3, this server repeats the signed headers in its reply.
     std::thread::spawn(move || {
-        let (mut socket, mut request) = (server.accept().unwrap().0, [0; 4096]);
+        let mut socket = server.accept().unwrap().0;
+        let mut request = [0; 4096];
         let len = socket.read(&mut request).unwrap();
         let request = String::from_utf8_lossy(&request[..len]);
         let body =

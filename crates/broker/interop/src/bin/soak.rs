@@ -86,7 +86,8 @@ async fn main() {
     let all: Vec<Arc<PartitionProgress>> = (0..PARTITIONS).map(|_| Arc::default()).collect();
     let mut tasks = Vec::new();
     for (partition, progress) in (0..).zip(&all) {
-        let (sends, polls) = (endpoint.root_client().await, endpoint.root_client().await);
+        let sends = endpoint.root_client().await;
+        let polls = endpoint.root_client().await;
         tasks.push(tokio::spawn(produce(sends, partition, Arc::clone(progress), until, batch)));
         tasks.push(tokio::spawn(consume(polls, partition, Arc::clone(progress))));
     }
@@ -95,10 +96,8 @@ async fn main() {
         tokio::time::timeout(2 * REQUEST_TIMEOUT, task).await.expect("a client hangs").unwrap();
     }
     for (partition, progress) in all.iter().enumerate() {
-        let (sent, consumed) = (
-            progress.sent_messages.load(Ordering::Relaxed),
-            progress.consumed_messages.load(Ordering::Relaxed),
-        );
+        let sent = progress.sent_messages.load(Ordering::Relaxed);
+        let consumed = progress.consumed_messages.load(Ordering::Relaxed);
         assert!(
             sent > 0 && sent == consumed,
             "partition {partition}: {sent} sent, {consumed} polled"
@@ -133,7 +132,8 @@ async fn produce(
             IggyMessage::builder().payload(payload.into()).build().unwrap()
         };
         let mut batch: Vec<IggyMessage> = (next..next + count).map(message).collect();
-        let (soak, topic) = (id("soak"), id("topic"));
+        let soak = id("soak");
+        let topic = id("topic");
         let sent = client.send_messages(&soak, &topic, &to, &mut batch);
         tokio::time::timeout(REQUEST_TIMEOUT, sent).await.expect("a send hangs").unwrap();
         next += count;
@@ -154,7 +154,8 @@ async fn consume(client: IggyClient, partition: u32, progress: Arc<PartitionProg
         || next < progress.sent_messages.load(Ordering::Relaxed)
     {
         let from = PollingStrategy::next();
-        let (soak, topic) = (id("soak"), id("topic"));
+        let soak = id("soak");
+        let topic = id("topic");
         let polled = client.poll_messages(&soak, &topic, Some(partition), &me, &from, 1000, true);
         let polled =
             tokio::time::timeout(REQUEST_TIMEOUT, polled).await.expect("a poll hangs").unwrap();

@@ -13,7 +13,8 @@ use super::{assert_fails, assert_ok, assert_ok_as};
 fn broker_with_role(role: &str) -> Broker {
     let manual = include_str!("../../../../../docs/security.md");
     let row = manual.lines().find(|line| line.starts_with(&format!("| {role} |"))).unwrap();
-    let (broker, grant) = (Broker::start(), row.split('`').nth(1).unwrap());
+    let broker = Broker::start();
+    let grant = row.split('`').nth(1).unwrap();
     assert_ok(&broker, "stream create shop", &[]);
     assert_ok(&broker, "topic create shop orders 1 none", &[]);
     assert_ok(&broker, "topic create shop bills 1 none", &[]);

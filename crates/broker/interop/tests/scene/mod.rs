@@ -39,8 +39,11 @@ impl RequestKind {
     ];
 
     async fn send_once(self, client: &IggyClient) -> Result<(), IggyError> {
-        let (s, t, me) = (id("s"), id("t"), Consumer::new(id(&format!("{self:?}"))));
-        let (to, next) = (Partitioning::partition_id(0), PollingStrategy::next());
+        let s = id("s");
+        let t = id("t");
+        let me = Consumer::new(id(&format!("{self:?}")));
+        let to = Partitioning::partition_id(0);
+        let next = PollingStrategy::next();
         let poll = |commits| client.poll_messages(&s, &t, Some(0), &me, &next, 1, commits);
         match self {
             RequestKind::Send | RequestKind::LateSend => {
@@ -58,7 +61,8 @@ impl RequestKind {
         if let RequestKind::LateSend = self {
             sleep(Duration::from_secs(2)).await;
         }
-        let (mut succeeded, mut longest) = (began, Duration::ZERO);
+        let mut succeeded = began;
+        let mut longest = Duration::ZERO;
         // Continue for at least 3 s, because the old leader serves reads until its lease expires.
         while succeeded < began + Duration::from_secs(3) {
             if self.send_once(client).await.is_ok() {
@@ -140,7 +144,8 @@ impl FailoverFixture {
             directory.path(),
             Transport::Tcp,
         );
-        let (isolated, port) = (IsolatedNodeIndexAndId::default(), Port::reserve());
+        let isolated = IsolatedNodeIndexAndId::default();
+        let port = Port::reserve();
         for (number, node) in cluster.nodes.iter_mut().enumerate() {
             node.advertised_peer_address =
                 start_peer_proxy(number, node.peer_port.address(), isolated.clone());
@@ -152,7 +157,8 @@ impl FailoverFixture {
         }
         cluster.start_and_form(&["--shards", "1"]).unwrap();
         let leader = cluster.await_ready_leader().unwrap();
-        let (seed, clients) = (cluster.endpoint(leader), Vec::new());
+        let seed = cluster.endpoint(leader);
+        let clients = Vec::new();
         let mut fixture = FailoverFixture {
             cluster,
             leader_index: leader,

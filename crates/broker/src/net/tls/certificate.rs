@@ -135,7 +135,8 @@ fn load(chain_path: &Path, key_path: &Path) -> Result<LoadedCertificate, TlsErro
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     // Prefer AES-128, the fastest suite on CPUs with AES instructions. Clients list AES-256 first.
     provider.cipher_suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-    let (chain, key) = (read_pem_file(chain_path), read_pem_file(key_path));
+    let chain = read_pem_file(chain_path);
+    let key = read_pem_file(key_path);
     let file_hashes = hash_pem_files([&chain, &key]);
     let chain =
         chain.and_then(|text| parse_chain(&text)).map_err(failed("tls_cert", chain_path))?;
@@ -223,7 +224,8 @@ fn validate_leaf_and_check_is_ca(
 ) -> Result<bool, String> {
     let parsed = ParsedCertificate::try_from(certificate)
         .map_err(|_| "expected an X.509 version 3 certificate; issue it with a subjectAltName")?;
-    let (roots, algorithms) = (RootCertStore::empty(), provider.signature_verification_algorithms);
+    let roots = RootCertStore::empty();
+    let algorithms = provider.signature_verification_algorithms;
     let now = UnixTime::now();
     let date = |time: UnixTime| {
         humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time.as_secs()))

@@ -75,7 +75,8 @@ impl<'a> CreateStream<'a> {
 impl<'a> UpdateStream<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
-        let (stream, name) = (reader.identifier()?, reader.name()?);
+        let stream = reader.identifier()?;
+        let name = reader.name()?;
         Ok(UpdateStream { stream, name, options: reader.options()? })
     }
 }
@@ -83,7 +84,9 @@ impl<'a> UpdateStream<'a> {
 impl<'a> CreateTopic<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
-        let (stream, partitions, name) = (reader.identifier()?, reader.u32()?, reader.name()?);
+        let stream = reader.identifier()?;
+        let partitions = reader.u32()?;
+        let name = reader.name()?;
         Ok(CreateTopic { stream, partition_count: partitions, name, options: reader.options()? })
     }
 }
@@ -91,7 +94,8 @@ impl<'a> CreateTopic<'a> {
 impl<'a> UpdateTopic<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
-        let (topic, name) = (TopicPath::read(&mut reader)?, reader.name()?);
+        let topic = TopicPath::read(&mut reader)?;
+        let name = reader.name()?;
         Ok(UpdateTopic { topic, name, options: reader.options()? })
     }
 }

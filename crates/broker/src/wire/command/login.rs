@@ -22,7 +22,8 @@ impl<'a> Login<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let version = reader.u32()?;
-        let (sdk, sdk_version) = (reader.name()?, reader.name()?);
+        let sdk = reader.name()?;
+        let sdk_version = reader.name()?;
         let rest = &body[reader.position()..];
         let secret = decode_password(rest).or_else(|_| decode_token(rest)).ok();
         Ok(Login { protocol_version: version, sdk, sdk_version, secret })

@@ -75,7 +75,8 @@ impl<'a> PollMessages<'a> {
         let ConsumerOffsetPath { consumer, topic, partition } =
             ConsumerOffsetPath::read(&mut reader)?;
         let strategy = reader.decode_with(PollingStrategy::decode_prefix)?;
-        let (count, auto_commit) = (reader.u32()?, reader.flag()?);
+        let count = reader.u32()?;
+        let auto_commit = reader.flag()?;
         Ok(PollMessages { consumer, topic, partition, strategy, max_messages: count, auto_commit })
     }
 }
@@ -95,7 +96,8 @@ impl<'a> ConsumerOffsetPath<'a> {
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, MalformedBody> {
-        let (consumer, topic) = (reader.consumer()?, TopicPath::read(reader)?);
+        let consumer = reader.consumer()?;
+        let topic = TopicPath::read(reader)?;
         Ok(ConsumerOffsetPath { consumer, topic, partition: reader.optional_partition()? })
     }
 }

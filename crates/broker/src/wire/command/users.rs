@@ -50,8 +50,9 @@ pub(crate) struct CreateToken<'a> {
 impl<'a> CreateUser<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
-        let (name, password, is_active) =
-            (reader.name()?, reader.u8_prefixed_bytes()?, read_is_active(&mut reader)?);
+        let name = reader.name()?;
+        let password = reader.u8_prefixed_bytes()?;
+        let is_active = read_is_active(&mut reader)?;
         let permissions = read_optional(&mut reader, read_permissions)?;
         Ok(CreateUser { name, password, is_active, permissions, options: reader.options()? })
     }
@@ -60,7 +61,8 @@ impl<'a> CreateUser<'a> {
 impl<'a> UpdateUser<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
-        let (user, name) = (reader.identifier()?, read_optional(&mut reader, Reader::name)?);
+        let user = reader.identifier()?;
+        let name = read_optional(&mut reader, Reader::name)?;
         let is_active = read_optional(&mut reader, read_is_active)?;
         Ok(UpdateUser { user, name, is_active, options: reader.options()? })
     }
@@ -89,7 +91,8 @@ impl<'a> UpdatePermissions<'a> {
 impl<'a> CreateToken<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
-        let (name, lifetime_us) = (reader.name()?, reader.u64()?);
+        let name = reader.name()?;
+        let lifetime_us = reader.u64()?;
         let lifetime_us = Some(lifetime_us).filter(|us| (1..u64::MAX).contains(us));
         Ok(CreateToken { name, lifetime_us })
     }
@@ -113,7 +116,8 @@ fn read_is_active(reader: &mut Reader<'_>) -> Result<bool, MalformedBody> {
 
 fn read_permissions(reader: &mut Reader<'_>) -> Result<Permissions, MalformedBody> {
     let len = reader.u32()? as usize;
-    let (reader, mut remaining) = (&mut Reader::new(reader.bytes(len)?), GRANTS_PER_USER_MAX);
+    let reader = &mut Reader::new(reader.bytes(len)?);
+    let mut remaining = GRANTS_PER_USER_MAX;
     let global = read_flags(reader, PermissionFlags::GLOBAL_BITS)?;
     Ok(Permissions {
         global,
@@ -130,7 +134,8 @@ fn read_grants(
     let mut all = GrantsByResourceId::new();
     while reader.flag()? {
         *remaining = remaining.checked_sub(1).ok_or(MalformedBody)?;
-        let (id, flags) = (reader.u32()?, read_flags(reader, bits.clone())?);
+        let id = reader.u32()?;
+        let flags = read_flags(reader, bits.clone())?;
         let topics = match bits == PermissionFlags::STREAM_BITS {
             true => read_grants(reader, PermissionFlags::TOPIC_BITS, remaining)?,
             false => GrantsByResourceId::new(),

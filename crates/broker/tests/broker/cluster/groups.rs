@@ -67,7 +67,8 @@ fn a_connection_attached_to_a_members_session_is_fenced_when_the_member_logs_out
     let mut nodes = TestCluster::new();
     nodes.start_and_bootstrap(1);
     let mut root = create_topic_and_group(&nodes);
-    let (mut member, mut attached) = (nodes.log_in(0), nodes.log_in(0));
+    let mut member = nodes.log_in(0);
+    let mut attached = nodes.log_in(0);
     let session = member.log_in(PASSWORD).body[8..16].to_vec();
     assert_eq!(
         attached.query(14, &join([&member.id.to_le_bytes(), &session, &session])).status(),
@@ -84,7 +85,8 @@ fn a_connection_attached_to_a_members_session_is_fenced_when_the_member_logs_out
 fn a_connection_can_poll_as_a_group_member_after_attaching_to_the_same_users_session() {
     let mut nodes = TestCluster::new();
     nodes.start_and_bootstrap(1);
-    let (mut member, mut second) = (create_topic_and_group(&nodes), nodes.log_in(0));
+    let mut member = create_topic_and_group(&nodes);
+    let mut second = nodes.log_in(0);
     member.execute(148, &encoded_group_path()).expect_ok();
     let poll = encode_poll(&ENCODED_GROUP_CONSUMER, Some(0), PollFrom::Next, 2, true);
     assert_eq!(parse_poll(&second.query(104, &poll)).partition, u32::MAX);

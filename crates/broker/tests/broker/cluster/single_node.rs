@@ -84,8 +84,8 @@ fn a_data_directory_in_format_5_is_served_and_all_cluster_metrics_are_documented
         assert!(!nodes.query(31, &encode_string_id("late")).body.is_empty());
         assert!(!nodes.query(200, &encode_string_id("late")).body.is_empty());
 
-        let (manual, metrics) =
-            (include_str!("../../../../../docs/cluster.md"), nodes.http(0).scrape());
+        let manual = include_str!("../../../../../docs/cluster.md");
+        let metrics = nodes.http(0).scrape();
         let names =
             metrics.lines().filter_map(|line| line.strip_prefix("# TYPE corelog_broker_cluster_"));
         let listed: Vec<_> = names

@@ -70,7 +70,8 @@ fn a_stream_deletion_completes_in_the_bucket_despite_an_outage_and_repeated_kill
     drop(fixture.start_with_evicted_messages(5));
     let unmounted = fixture.path("unmounted").display().to_string();
     let url = std::mem::replace(&mut fixture.bucket_url, unmounted);
-    let (delete_stream, stream_0) = (130, [1, 4, 0, 0, 0, 0]);
+    let delete_stream = 130;
+    let stream_0 = [1, 4, 0, 0, 0, 0];
     fixture.start_broker("data", "").client.execute(delete_stream, &stream_0).expect_ok();
     fixture.bucket_url = url;
     for (grace, pending) in [("1h", 1), ("1h", 1), ("1s", 0), ("1h", 0)] {

@@ -149,7 +149,8 @@ fn a_running_broker_can_accept_the_loss_of_a_directory() {
 
 #[test]
 fn polls_skip_accepted_losses_in_evicted_segments_also_after_a_backup_or_restore() {
-    let (setup, rest) = (fixture_with_directory_bucket(), (vec![0, 2, 3, 8, 9, 10, 11, 12], 0));
+    let setup = fixture_with_directory_bucket();
+    let rest = (vec![0, 2, 3, 8, 9, 10, 11, 12], 0);
     drop(setup.start_with_evicted_messages(13));
     corrupt_message(&bucket_object_paths(&setup, "log")[0], 1);
     fs::remove_file(&bucket_object_paths(&setup, "log")[1]).unwrap();
@@ -501,7 +502,8 @@ fn polls_succeed_after_a_corrupt_segment_is_replaced_and_the_losses_command_veri
 #[test]
 fn a_second_truncation_at_the_same_offset_keeps_the_first_loss_listed() {
     let fixture = untiered_fixture_with_messages("16MiB", 2);
-    let (manifest, mut copies) = (fixture.path(PARTITION_DIR).join("manifest"), Vec::new());
+    let manifest = fixture.path(PARTITION_DIR).join("manifest");
+    let mut copies = Vec::new();
     let earlier_mark = fs::read(&manifest).unwrap();
     let copy =
         |name| fs::read(fixture.path(&format!("{PARTITION_DIR}/quarantine/{:020}.{name}", 2)));

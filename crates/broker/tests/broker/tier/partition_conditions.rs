@@ -64,8 +64,8 @@ fn failing_commands_and_remedy(
 
 /// Prepares a data directory whose partition opens in `condition`. No broker is left running.
 fn put_partition_in_condition(fixture: &TierFixture, condition: Condition) {
-    let (mut broker, partition) =
-        (fixture.start_with_evicted_messages(5), fixture.path(PARTITION_DIR));
+    let mut broker = fixture.start_with_evicted_messages(5);
+    let partition = fixture.path(PARTITION_DIR);
     if let Condition::RestoredBackup | Condition::Diverged | Condition::BehindBucket = condition {
         assert_command_result(
             fixture,
@@ -136,7 +136,8 @@ fn run_commands_and_collect_unexpected_results(
 ) -> Vec<String> {
     let RunningBroker { process, mut client, http, .. } =
         fixture.start_broker("data", &format!("--tier {tier}"));
-    let (mut process, mut unexpected) = (Some(process), Vec::new());
+    let mut process = Some(process);
+    let mut unexpected = Vec::new();
     let cli = |flags: &str| {
         let launcher = launcher_without_args()
             .working_dir(&fixture.dir)

@@ -17,7 +17,8 @@ const MOCK_STORE_RESPONSE: &[u8] =
 #[test]
 fn the_store_client_trusts_the_certificates_in_aws_ca_bundle() {
     let generate = || rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let (own, other) = (generate(), generate().cert.pem());
+    let own = generate();
+    let other = generate().cert.pem();
     let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der()).into();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ServerConfig::builder_with_provider(provider);

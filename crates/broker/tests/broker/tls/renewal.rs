@@ -127,8 +127,9 @@ fn certificate_expiry_is_announced_and_fails_readiness_until_renewal() {
 
 #[test]
 fn a_malformed_chain_is_refused() {
-    let (good, other, dir) =
-        (TestCertificate::new(|_| ()), TestCertificate::new(|_| ()).cert_pem, temp_dir());
+    let good = TestCertificate::new(|_| ());
+    let other = TestCertificate::new(|_| ()).cert_pem;
+    let dir = temp_dir();
     good.write_pem_files(dir.path());
     let shortened = other.replace(other.lines().nth(3).unwrap(), "");
     for (chain, expected) in [

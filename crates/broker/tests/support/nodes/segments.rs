@@ -29,7 +29,8 @@ pub(crate) fn base_offsets(root: &Path) -> Vec<u64> {
 /// The segment that holds the message at `offset`, and the position of its payload in that file.
 fn find_payload_file_and_position(root: &Path, offset: u64) -> Option<(PathBuf, usize)> {
     segment_paths(root).into_iter().find_map(|path| {
-        let (bytes, label) = (fs::read(&path).ok()?, payload_prefix(offset));
+        let bytes = fs::read(&path).ok()?;
+        let label = payload_prefix(offset);
         let at = bytes.windows(label.len()).position(|it| it == label.as_bytes())?;
         Some((path, at))
     })

@@ -22,7 +22,8 @@ fn a_deposed_leader_rejoins_while_its_backup_is_stalled() {
     nodes.await_all_caught_up();
     // Any node may be the leader by the time of the send, so all are backed up.
     let start_stalled_backup = |node: usize| {
-        let (data, to) = (nodes.data_dir(node), nodes.path(&format!("backup-{node}")));
+        let data = nodes.data_dir(node);
+        let to = nodes.path(&format!("backup-{node}"));
         let index = data.join(PARTITION_DIR).join(index_file_name(0));
         until("the index", || index.exists(), |exists| *exists);
         let stall = BlockingFile::replace(&index);

@@ -20,7 +20,8 @@ use crate::nodes::leader_client::{
 /// The TCP port, role and status of each node, by port.
 fn parse_ports_roles_and_statuses(metadata: &Reply) -> Vec<(u16, u8, u8)> {
     let after_text = |bytes: &[u8]| bytes[4 + usize::from(bytes[0])..].to_vec();
-    let (mut rest, mut nodes) = (after_text(&metadata.body)[4..].to_vec(), Vec::new());
+    let mut rest = after_text(&metadata.body)[4..].to_vec();
+    let mut nodes = Vec::new();
     while !rest.is_empty() {
         let node = after_text(&after_text(&rest));
         nodes.push((u16::from_le_bytes([node[0], node[1]]), node[8], node[9]));
@@ -32,7 +33,8 @@ fn parse_ports_roles_and_statuses(metadata: &Reply) -> Vec<(u16, u8, u8)> {
 
 #[test]
 fn a_standalone_broker_becomes_a_cluster_and_all_state_survives_a_failover() {
-    let (mut nodes, large) = (TestCluster::new(), "L".repeat(100_000));
+    let mut nodes = TestCluster::new();
+    let large = "L".repeat(100_000);
     nodes.start_with(0, &["--journal"]);
     let mut client = nodes.log_in(0);
     create_test_topic(&mut client, 2, &[]);
@@ -173,7 +175,8 @@ fn uncommitted_writes_are_not_acknowledged_or_visible_and_are_rolled_back() {
         assert_eq!(parse_poll(&reply).messages.len(), 2);
         Ok((leader, [producer, consumer]))
     });
-    let (others, mut reader) = (nodes.other_running_nodes(old), nodes.log_in(old));
+    let others = nodes.other_running_nodes(old);
+    let mut reader = nodes.log_in(old);
     others.iter().for_each(|node| nodes.kill(*node));
     for mut client in waiting {
         classify_reply(client.try_receive()).unwrap_err();
@@ -208,7 +211,8 @@ fn cluster_with_consumer_group() -> TestCluster {
 fn offsets_auto_committed_on_a_group_members_second_connection_survive_a_failover() {
     let mut nodes = cluster_with_consumer_group();
     let leader = nodes.retry_on_leader(|leader| {
-        let (mut member, mut second) = (nodes.try_log_in(leader)?, nodes.try_log_in(leader)?);
+        let mut member = nodes.try_log_in(leader)?;
+        let mut second = nodes.try_log_in(leader)?;
         try_write_operation(
             &mut member,
             148,

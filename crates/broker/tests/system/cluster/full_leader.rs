@@ -19,7 +19,8 @@ fn a_leader_reports_its_nearly_full_disk_and_transfers_leadership() {
     nodes.start_all(0..3);
     nodes.bootstrap_running_nodes(1);
     nodes.create_test_topic(1, &[]);
-    let (space, taken) = (statvfs(&disk).unwrap(), File::create(disk.join("taken")).unwrap());
+    let space = statvfs(&disk).unwrap();
+    let taken = File::create(disk.join("taken")).unwrap();
     fallocate(taken, FallocateFlags::empty(), 0, space.f_bavail * space.f_frsize - (20 << 20))
         .unwrap();
     nodes.await_logged(0, "nearly full");

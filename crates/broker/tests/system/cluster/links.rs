@@ -61,11 +61,13 @@ impl NetworkProxies {
         for node in 0..count {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             nodes.proxy_addresses.push(listener.local_addr().unwrap().to_string());
-            let (conditions, target) = (Arc::clone(&links.0), nodes.peer_listen_address(node));
+            let conditions = Arc::clone(&links.0);
+            let target = nodes.peer_listen_address(node);
             spawn(move || {
                 for client in listener.incoming().flatten() {
                     conditions.lock().unwrap().connections_opened += 1;
-                    let (conditions, target) = (Arc::clone(&conditions), target.clone());
+                    let conditions = Arc::clone(&conditions);
+                    let target = target.clone();
                     spawn(move || proxy_connection(&client, &target, node, &conditions));
                 }
             });
@@ -99,7 +101,8 @@ fn proxy_connection(
     conditions: &Mutex<NetworkConditions>,
 ) -> io::Result<()> {
     // A connection begins with eight magic bytes and the dialling node's id.
-    let (server, mut hello) = (TcpStream::connect(target)?, [0; 16]);
+    let server = TcpStream::connect(target)?;
+    let mut hello = [0; 16];
     client.peek(&mut hello)?;
     let dialler = u64::from_le_bytes(*hello.last_chunk().unwrap());
     std::thread::scope(|scope| {

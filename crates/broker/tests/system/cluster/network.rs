@@ -58,7 +58,8 @@ fn a_slow_follower_does_not_keep_the_leader_from_purging_its_log() {
     nodes.await_all_caught_up();
     let slow = nodes.other_running_nodes(nodes.await_leader())[1];
     links.change_conditions(|conditions| conditions.throttled_node = Some(slow));
-    let (starts, mut sent) = ([0, 1, 2].map(|node| nodes.log_output(node).len()), 0);
+    let starts = [0, 1, 2].map(|node| nodes.log_output(node).len());
+    let mut sent = 0;
     let send = || {
         // The follower receives at most a third of what is sent, however slow the machine is.
         links.change_conditions(|conditions| {
@@ -96,8 +97,8 @@ fn an_idle_cluster_renews_its_connections_without_failed_requests() {
     let links = NetworkProxies::start_cluster_behind_proxies(&mut nodes, 3);
     nodes.create_test_topic(1, &[]);
     nodes.await_all_caught_up();
-    let (before, starts) =
-        (links.connections_opened(), [0, 1, 2].map(|node| nodes.log_output(node).len()));
+    let before = links.connections_opened();
+    let starts = [0, 1, 2].map(|node| nodes.log_output(node).len());
     // Wait until the connection to each follower has been renewed twice. By then, a follower's
     // timeout for idle connections has passed at least once.
     until(

@@ -30,10 +30,12 @@ fn the_root_password_can_be_reset_with_only_the_cluster_secret() {
 
 #[test]
 fn the_cluster_secret_can_be_rotated_one_node_at_a_time() {
-    let (mut nodes, mut sent) = (TestCluster::new(), 0);
+    let mut nodes = TestCluster::new();
+    let mut sent = 0;
     nodes.start_and_bootstrap(3);
     nodes.create_test_topic(1, &[]);
-    let (old, new) = ("a secret of the tests", "another secret of the tests");
+    let old = "a secret of the tests";
+    let new = "another secret of the tests";
     for (first, second) in [(old, Some(new)), (new, Some(old)), (new, None)] {
         fs::write(nodes.path("secret"), first).unwrap();
         nodes.extra_args.clear();

@@ -48,7 +48,8 @@ fn damaged_credential_files_are_rewritten() {
 #[test]
 fn the_catalog_and_partition_directories_are_restored_from_the_peers() {
     let mut nodes = form_cluster(&[]);
-    let (catalog, mut older) = (nodes.path("2/catalog.redb"), Vec::new());
+    let catalog = nodes.path("2/catalog.redb");
+    let mut older = Vec::new();
     nodes.send_messages(0..2, LARGE_PAYLOAD_BYTES);
     // The topic is also purged while the node is down, so the node's partition directory has an
     // incarnation that the leader's catalog no longer lists.
@@ -122,7 +123,8 @@ fn a_node_is_ready_only_after_it_has_copied_its_missing_messages() {
 #[test]
 fn a_streams_directory_restored_from_before_a_topic_purge_is_brought_up_to_date() {
     let mut nodes = form_cluster(&[]);
-    let (streams, volume) = (nodes.path("2/streams"), nodes.path("volume"));
+    let streams = nodes.path("2/streams");
+    let volume = nodes.path("volume");
     nodes.send_messages(0..2, LARGE_PAYLOAD_BYTES);
     damage_and_restart_node(&mut nodes, |_| fs::rename(&streams, &volume).unwrap());
     nodes.execute_on_leader(135, &encode_topic_path());
@@ -169,7 +171,8 @@ fn start_former_leader_without_its_volume() -> (TestCluster, NetworkProxies, usi
     });
     await_message_in_segment(&nodes.data_dir(node), UNCOMMITTED_MESSAGE_NUMBER);
     nodes.kill(node);
-    let (streams, volume) = (nodes.data_dir(node).join("streams"), nodes.path("volume"));
+    let streams = nodes.data_dir(node).join("streams");
+    let volume = nodes.path("volume");
     fs::rename(&streams, &volume).unwrap();
     links.change_conditions(|it| {
         (it.disconnected_node_pairs, it.closes_connections_on_large_batches) = (Vec::new(), false)
@@ -183,7 +186,8 @@ fn start_former_leader_without_its_volume() -> (TestCluster, NetworkProxies, usi
 fn a_volume_that_appears_under_a_running_node_is_not_adopted() {
     let (mut nodes, _links, node) = start_former_leader_without_its_volume();
     nodes.await_all_caught_up();
-    let (streams, volume) = (nodes.data_dir(node).join("streams"), nodes.path("volume"));
+    let streams = nodes.data_dir(node).join("streams");
+    let volume = nodes.path("volume");
     await_message_in_segment(&nodes.data_dir(node), 2);
     let segment = |streams: &Path| {
         let dir = streams.join(PARTITION_DIR.strip_prefix("streams/").unwrap());
@@ -209,7 +213,8 @@ fn a_volume_that_appears_under_a_running_node_is_not_adopted() {
 #[test]
 fn restoring_an_old_streams_directory_does_not_bring_back_an_uncommitted_send() {
     let (mut nodes, _links, node) = start_former_leader_without_its_volume();
-    let (streams, volume) = (nodes.data_dir(node).join("streams"), nodes.path("volume"));
+    let streams = nodes.data_dir(node).join("streams");
+    let volume = nodes.path("volume");
     // Restore the old `streams` directory, which holds the uncommitted message at offset 2, three
     // times. In the first case its log is as long as the committed one, and in the others it is
     // shorter. The last case also removes `cluster/forks`, which records the offsets that were

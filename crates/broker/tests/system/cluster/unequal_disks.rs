@@ -37,7 +37,8 @@ fn mount_small_disk() -> MountedDisk {
 /// Fills `disk` until only `thousandths` of it are free. The broker tries to keep 125 thousandths
 /// free as a reserve.
 fn fill_disk_leaving_free(disk: &Path, thousandths: u64) {
-    let (space, filler) = (statvfs(disk).unwrap(), File::create(disk.join("taken")).unwrap());
+    let space = statvfs(disk).unwrap();
+    let filler = File::create(disk.join("taken")).unwrap();
     let bytes = (space.f_bavail - space.f_blocks * thousandths / 1000) * space.f_frsize;
     fallocate(filler, FallocateFlags::empty(), 0, bytes).unwrap();
 }
@@ -68,7 +69,8 @@ fn sends_are_refused_early_enough_that_nearly_full_nodes_can_still_commit_a_dele
         || nodes.readiness_status_and_body(0).1.contains("no reachable majority has disk space");
     for (partitions, len) in [(1, LARGE_PAYLOAD_BYTES), (16, SMALL_PAYLOAD_BYTES)] {
         nodes.create_test_topic(partitions, &[]);
-        let (payload, mut sent) = ("x".repeat(len), 0);
+        let payload = "x".repeat(len);
+        let mut sent = 0;
         while nodes.retry_with_leader_client(|client| {
             match try_send(client, sent % partitions, &payload) {
                 Err(RetryableError::NotAccepted) if sent > 0 && is_full() => Ok(false),
@@ -90,7 +92,8 @@ fn a_stream_can_be_deleted_after_another_program_fills_the_disks_of_two_of_three
     nodes.send_messages(0..24, LARGE_PAYLOAD_BYTES);
     nodes.await_all_caught_up();
     for (node, ((disk, _), _)) in (1..).zip(&disks) {
-        let (filler, process) = (File::create(disk.join("taken")).unwrap(), nodes.process(node));
+        let filler = File::create(disk.join("taken")).unwrap();
+        let process = nodes.process(node);
         // Freeze the node while its disk is filled. A running node would react by freeing its
         // ballast, the space that it preallocates for a full disk. ext4 retries a failed
         // allocation, so the filler would take that space too.
@@ -159,7 +162,8 @@ fn a_tiered_node_low_on_disk_space_evicts_segments_and_keeps_accepting_sends() {
 #[test]
 fn free_space_is_monitored_on_every_volume_of_a_node() {
     for name in ["streams", "streams/0/topics/0/partitions/0", "cluster"] {
-        let (((disk, _mounted), _dir), mut nodes) = (&mount_small_disk(), TestCluster::new());
+        let ((disk, _mounted), _dir) = &mount_small_disk();
+        let mut nodes = TestCluster::new();
         symlink_dir_to_disk(&nodes, name, disk);
         nodes.start_and_bootstrap(1);
         nodes.create_test_topic(1, &[]);
@@ -289,7 +293,8 @@ fn a_follower_with_a_full_disk_installs_a_snapshot_of_batches_that_it_already_st
 
 #[test]
 fn a_follower_with_a_full_disk_gets_the_deletions_that_it_missed_from_a_new_leader() {
-    let (disks, options) = ([mount_small_disk()], options_block(&[("segment_size", "1MiB")]));
+    let disks = [mount_small_disk()];
+    let options = options_block(&[("segment_size", "1MiB")]);
     let mut nodes = form_cluster_on_disks(&disks, "100ms");
     nodes.create_test_topic(1, &options);
     nodes.send_messages(0..20, LARGE_PAYLOAD_BYTES);
@@ -313,7 +318,8 @@ fn a_pending_send_for_which_both_followers_lack_space_does_not_block_a_stream_de
     fill_disk_leaving_free(&disks[0].0.0, 40);
     nodes.await_unready(1, "full");
     let leader = until("a leader with space", || nodes.await_leader(), |leader| *leader != 1);
-    let (client, follower) = (nodes.try_log_in(leader), nodes.process(2 - leader));
+    let client = nodes.try_log_in(leader);
+    let follower = nodes.process(2 - leader);
     // The leader admits the send based on the free space that this follower last reported.
     follower.signal(Signal::STOP);
     waitpid(Some(follower.pid()), WaitOptions::UNTRACED).unwrap();
@@ -328,7 +334,8 @@ fn a_pending_send_for_which_both_followers_lack_space_does_not_block_a_stream_de
 
 #[test]
 fn adding_a_node_whose_disk_is_too_small_fails_and_names_the_remedy() {
-    let (((disk, _mounted), _dir), mut nodes) = (&mount_small_disk(), TestCluster::new());
+    let ((disk, _mounted), _dir) = &mount_small_disk();
+    let mut nodes = TestCluster::new();
     symlink(disk, nodes.data_dir(1)).unwrap();
     fill_disk_leaving_free(disk, 300);
     nodes.start_and_bootstrap(1);
@@ -352,7 +359,8 @@ fn adding_a_node_whose_disk_is_too_small_fails_and_names_the_remedy() {
 /// As a voter, it would make the cluster refuse every send.
 #[test]
 fn a_node_with_a_nearly_full_disk_gets_no_vote_although_it_has_every_entry() {
-    let (((disk, _mounted), _dir), mut nodes) = (&mount_small_disk(), TestCluster::new());
+    let ((disk, _mounted), _dir) = &mount_small_disk();
+    let mut nodes = TestCluster::new();
     symlink(disk, nodes.data_dir(1)).unwrap();
     nodes.start_and_bootstrap(1);
     nodes.start(1);

@@ -81,8 +81,8 @@ fn every_message_with_an_intact_copy_survives_damage_and_its_remedies() {
 
 fn select_cases(selection: &str, seed: u64) -> Vec<DamageCase> {
     let mut rng = fastrand::Rng::with_seed(seed);
-    let (mut singles, mut pairs) =
-        (DamageCase::single_fault_cases(), DamageCase::fault_pair_cases(&mut rng));
+    let mut singles = DamageCase::single_fault_cases();
+    let mut pairs = DamageCase::fault_pair_cases(&mut rng);
     rng.shuffle(&mut singles);
     rng.shuffle(&mut pairs);
     let regressions = REGRESSION_CASE_NAMES.map(|name| DamageCase::parse(name).unwrap());

@@ -198,7 +198,8 @@ impl DamageCase {
 
     /// One case for each pair of faults with different targets, in a randomly chosen broker mode.
     pub(crate) fn fault_pair_cases(rng: &mut fastrand::Rng) -> Vec<DamageCase> {
-        let (faults, mut cases) = (all_faults(), Vec::new());
+        let faults = all_faults();
+        let mut cases = Vec::new();
         for (at, first) in faults.iter().enumerate() {
             for second in
                 faults[at..].iter().filter(|second| second.target_name != first.target_name)

@@ -54,7 +54,8 @@ impl NodeUnderTest {
     }
 
     pub(crate) fn partition_dir(&self, (topic, partition): TopicPartition) -> PathBuf {
-        let (stream, topic) = (topic / TOPICS_PER_STREAM, topic % TOPICS_PER_STREAM);
+        let stream = topic / TOPICS_PER_STREAM;
+        let topic = topic % TOPICS_PER_STREAM;
         self.data_dir.join(format!("streams/{stream}/topics/{topic}/partitions/{partition}"))
     }
 

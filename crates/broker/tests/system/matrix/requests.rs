@@ -104,7 +104,8 @@ impl Client {
         if reply.status() != 0 {
             return Err(reply.status());
         }
-        let (mut batches, mut rest) = (Vec::new(), &reply.body[16..]);
+        let mut batches = Vec::new();
+        let mut rest = &reply.body[16..];
         while !rest.is_empty() {
             let (batch, after) = UnverifiedBatch::split_first(rest).unwrap();
             batches.push((batch.header().base_offset, rest[..rest.len() - after.len()].to_vec()));

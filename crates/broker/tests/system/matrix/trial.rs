@@ -490,10 +490,8 @@ impl<'a> RecoveryTrial<'a> {
             .expect("the recovered broker does not restart");
         for (log, last) in self.must_be_served.iter().copied().collect::<BTreeMap<_, _>>() {
             assert_eventually("tiering does not resume", || {
-                let (end, local) = (
-                    published_end_offset(&self.node, log),
-                    segment_base_offsets(&self.node.partition_dir(log)),
-                );
+                let end = published_end_offset(&self.node, log);
+                let local = segment_base_offsets(&self.node.partition_dir(log));
                 match end > Some(last) && local.iter().all(|base| *base > last) {
                     true => Ok(()),
                     false => {

@@ -50,7 +50,8 @@ async fn reapplying_entries_is_idempotent_and_restores_unsynced_batches() {
     node.propose_batches(1, &[(1, SMALL_PAYLOAD_BYTES), (2, LARGE_PAYLOAD_BYTES)]).await;
     node.change_catalog(1, |catalog| catalog.purge_topic("shop", "orders")).await;
     node.propose_batches(1, &[(3, LARGE_PAYLOAD_BYTES), (4, SMALL_PAYLOAD_BYTES)]).await;
-    let (unapplied, partition) = (node.disk_image(), node.partition());
+    let unapplied = node.disk_image();
+    let partition = node.partition();
     node.apply_all_entries().await;
     node.store.flush_partitions(&[partition]).await.unwrap();
     for image in [unapplied, node.disk_image()] {
@@ -93,7 +94,8 @@ async fn force_init_applies_the_whole_log_and_forms_a_new_cluster() {
 
 #[tokio::test]
 async fn small_batches_and_the_vote_survive_a_checkpoint_and_log_purge() {
-    let (mut node, vote) = (TestNode::bootstrapped().await, Vote::new(7, 1));
+    let mut node = TestNode::bootstrapped().await;
+    let vote = Vote::new(7, 1);
     node.store.save_vote(&vote).await.unwrap();
     // Write more than one segment of the Raft WAL.
     node.propose(1, (0..3).map(|_| crate::entry::Command::Record(9, vec![0; 12 << 20].into())))
@@ -102,7 +104,8 @@ async fn small_batches_and_the_vote_survive_a_checkpoint_and_log_purge() {
     node.apply_all_entries().await;
     node.checkpoint_and_purge_log().await;
     node.store.trim_wal().await.unwrap();
-    let (id, image) = (node.store.state().hard_state.id, node.disk_image());
+    let id = node.store.state().hard_state.id;
+    let image = node.disk_image();
     assert!(
         !image
             .path("cluster/log/streams/0/topics/0/partitions/0/00000000000000000000.log")

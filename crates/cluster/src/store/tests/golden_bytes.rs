@@ -144,7 +144,9 @@ fn add_stored_types(lines: &mut GoldenHexLines) {
 }
 
 fn add_raft_messages(lines: &mut GoldenHexLines) {
-    let (vote, other, last) = (Vote::new_committed(7, 12), Vote::new(8, 13), Some(log_id(7, 400)));
+    let vote = Vote::new_committed(7, 12);
+    let other = Vote::new(8, 13);
+    let last = Some(log_id(7, 400));
     let transfer =
         VoteRequest { leadership_transfer_from: Some(vote), ..VoteRequest::new(other, last) };
     let calls = [

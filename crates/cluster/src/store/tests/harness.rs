@@ -129,7 +129,8 @@ impl DiskImage {
         let mut dir = temp_dir();
         copy_dir(self.0.path(), dir.path());
         dir.disable_cleanup(true);
-        let (path, mut start) = (dir.path().to_owned(), Box::pin(TestNode::open(dir)));
+        let path = dir.path().to_owned();
+        let mut start = Box::pin(TestNode::open(dir));
         let step = |context: &mut task::Context<'_>| {
             let Some(left) = steps.checked_sub(1) else { return task::Poll::Ready(true) };
             steps = left;
@@ -151,14 +152,12 @@ impl TestNode {
     /// Creates a single-node cluster with the topic `shop/orders`. Its first entry has the index 1.
     pub(super) async fn bootstrapped() -> TestNode {
         let node = TestNode::empty().await;
-        let (catalog, config) = (
-            &node.store.catalog,
-            TopicConfig {
-                segment_bytes: 1 << 20,
-                flush_after: Duration::from_secs(60),
-                ..TopicConfig::default()
-            },
-        );
+        let catalog = &node.store.catalog;
+        let config = TopicConfig {
+            segment_bytes: 1 << 20,
+            flush_after: Duration::from_secs(60),
+            ..TopicConfig::default()
+        };
         catalog.create_stream("shop").await.unwrap();
         catalog.create_topic("shop", "orders", config).await.unwrap();
         node.store.bootstrap(Addresses::default()).await.unwrap();
@@ -190,10 +189,12 @@ impl TestNode {
         // has run.
         let builder = builder.sync_interval(None);
         let engine = builder.state_machine(true).open().unwrap();
-        let (options, cluster) = (options(dir.path()), dir.path().join(DIRECTORY));
+        let options = options(dir.path());
+        let cluster = dir.path().join(DIRECTORY);
         let record =
             InMemoryEmbedderState(fs::read(dir.path().join("record")).unwrap_or_default().into());
-        let (wal, record) = (open_wal(&cluster, &options)?, Arc::new(record));
+        let wal = open_wal(&cluster, &options)?;
+        let record = Arc::new(record);
         let peers = Peers::new(options.credentials, ElectionTimeout::DEFAULT);
         let store =
             Store::open(engine.client(), wal.client(), &cluster, record.clone(), peers, false)
@@ -203,7 +204,8 @@ impl TestNode {
 
     /// Starts openraft on the store, with elections disabled.
     pub(super) async fn start_raft(&self) -> RunningNode {
-        let (store, proposals) = (self.store.clone(), tokio::sync::mpsc::channel(1).0);
+        let store = self.store.clone();
+        let proposals = tokio::sync::mpsc::channel(1).0;
         let shared = Arc::new(SharedNodeState::new(
             options(self.dir.path()),
             store.engine_client.clone(),
@@ -340,7 +342,8 @@ impl TestNode {
         leader: &TestNode,
         max_batches: usize,
     ) -> (Arc<Checkpoint>, usize) {
-        let (snapshot, mut sent) = (leader.store.state().checkpoint.clone().unwrap(), 0);
+        let snapshot = leader.store.state().checkpoint.clone().unwrap();
+        let mut sent = 0;
         let wanted = self.store.begin_staging(&snapshot).await.unwrap();
         for ((partition, end, _), mut next) in snapshot.partitions.iter().zip(wanted) {
             while next < end.offset && sent < max_batches {

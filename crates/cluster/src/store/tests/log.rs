@@ -130,7 +130,8 @@ async fn an_application_state_update_based_on_an_outdated_version_is_not_applied
 
 #[tokio::test]
 async fn a_deletion_that_waits_for_a_backup_does_not_block_appends_or_votes() {
-    let (mut node, is_running) = (TestNode::bootstrapped().await, std::cell::Cell::new(true));
+    let mut node = TestNode::bootstrapped().await;
+    let is_running = std::cell::Cell::new(true);
     let store = node.store.clone();
     let delete = || async {
         if is_running.get() { Err(corelog::error::ChangeError::BackupRunning) } else { Ok(()) }

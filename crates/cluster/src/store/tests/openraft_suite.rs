@@ -12,7 +12,8 @@ struct TestStoreBuilder;
 impl StoreBuilder<Types, Store, Store, TestNode> for TestStoreBuilder {
     async fn build(&self) -> Result<(TestNode, Store, Store), StorageError<Types>> {
         let node = TestNode::empty().await;
-        let (log, machine) = (node.store.clone(), node.store.clone());
+        let log = node.store.clone();
+        let machine = node.store.clone();
         Ok((node, log, machine))
     }
 }

@@ -60,7 +60,8 @@ async fn serves_first_batch_to_peers(node: &TestNode) -> bool {
 }
 
 fn quarantined_payload_tags(node: &TestNode) -> Vec<u8> {
-    let (quarantine, mut tags) = (Quarantine::new(node.store.dir.parent().unwrap()), Vec::new());
+    let quarantine = Quarantine::new(node.store.dir.parent().unwrap());
+    let mut tags = Vec::new();
     let tag_at = BATCH_HEADER_LEN + FRAME_HEADER_LEN;
     quarantine.for_each(PARTITION_ID, |_, batch| tags.push(batch.bytes()[tag_at])).unwrap();
     tags

@@ -60,7 +60,8 @@ async fn a_snapshot_replaces_uncommitted_batches_on_a_diverged_follower() {
 #[tokio::test]
 async fn uncommitted_batches_beyond_a_snapshot_are_dropped_unless_the_log_matches_it() {
     let mut leader = TestNode::bootstrapped().await;
-    let (mut agrees, mut differs) = (leader.new_follower().await, leader.new_follower().await);
+    let mut agrees = leader.new_follower().await;
+    let mut differs = leader.new_follower().await;
     differs.propose_batches(1, &[(90, LARGE_PAYLOAD_BYTES)]).await;
     leader.change_catalog(2, |catalog| catalog.create_stream("one")).await;
     leader.change_catalog(2, |catalog| catalog.create_stream("two")).await;
@@ -82,15 +83,16 @@ async fn uncommitted_batches_beyond_a_snapshot_are_dropped_unless_the_log_matche
 #[tokio::test]
 async fn entries_beyond_a_snapshot_from_the_same_leader_are_kept_and_applied() {
     let mut leader = TestNode::bootstrapped().await;
-    let (follower, bootstrap_log_id) =
-        (leader.new_follower().await, leader.store.state().last_log_id());
+    let follower = leader.new_follower().await;
+    let bootstrap_log_id = leader.store.state().last_log_id();
     leader.propose_batches(2, &[1, 2, 3, 4].map(|tag| (tag, SMALL_PAYLOAD_BYTES))).await;
     leader.store.evict_cached_batches(u64::MAX);
     let entries = leader.store.limited_get_log_entries(1, 5).await.unwrap();
     assert_eq!(entries.len(), 4);
     leader.apply_below(3).await;
     leader.checkpoint_and_purge_log().await;
-    let (node, vote) = (follower.start_raft().await, Vote::new_committed(2, 1));
+    let node = follower.start_raft().await;
+    let vote = Vote::new_committed(2, 1);
     let append = async |prev_log_id, entries, leader_commit| {
         let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
         assert!(node.raft.append_entries(request).await.unwrap().is_ok());

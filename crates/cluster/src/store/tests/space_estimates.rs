@@ -24,8 +24,8 @@ async fn batch_copies_needed_by_append_and_snapshot(
 async fn a_batch_needs_disk_space_unless_the_node_already_stores_it() {
     for (len, in_entry_log) in [(SMALL_PAYLOAD_BYTES, 1), (LARGE_PAYLOAD_BYTES, 0)] {
         let mut leader = TestNode::bootstrapped().await;
-        let (mut diverged, mut current) =
-            (leader.new_follower().await, leader.new_follower().await);
+        let mut diverged = leader.new_follower().await;
+        let mut current = leader.new_follower().await;
         diverged.propose_batches(1, &[(9, LARGE_PAYLOAD_BYTES)]).await;
         leader.propose_batches(2, &[(1, len)]).await;
         leader.apply_all_entries().await;

@@ -33,8 +33,8 @@ impl NodePair {
         let mut node = leader.new_follower().await;
         leader.propose_batches(1, &[(1, SMALL_PAYLOAD_BYTES), (2, WAL_BYPASS_PAYLOAD_BYTES)]).await;
         node.replicate_from(&leader, 1..3).await;
-        let (partition, payload) =
-            (node.partition(), vec![ABANDONED_PAYLOAD_TAG; WAL_BYPASS_PAYLOAD_BYTES]);
+        let partition = node.partition();
+        let payload = vec![ABANDONED_PAYLOAD_TAG; WAL_BYPASS_PAYLOAD_BYTES];
         for count in counts {
             let bytes = BatchBuilder::build((0..*count).map(|_| Message::new(&payload))).unwrap();
             let send =
@@ -124,8 +124,8 @@ async fn a_remounted_old_volume_keeps_only_its_committed_batches() {
         node.checkpoint_and_purge_log().await;
         let without_entry = node.disk_image();
         node.propose_batches(1, &[(ABANDONED_PAYLOAD_TAG, WAL_BYPASS_PAYLOAD_BYTES)]).await;
-        let (volume, image) =
-            (node.disk_image(), if has_entry { node.disk_image() } else { without_entry });
+        let volume = node.disk_image();
+        let image = if has_entry { node.disk_image() } else { without_entry };
         mark_partition_data_lost(&image.path("cluster"), node.partition().incarnation()).unwrap();
         let mut pair =
             NodePair { leader, follower: replace_partition_dir(image, &empty).open().await };

@@ -33,7 +33,8 @@ async fn a_planned_deletion_is_dropped_if_the_catalog_or_consumer_offsets_change
     for level in [FeatureLevel::One, FeatureLevel::Two] {
         let mut node = node_with_six_batches().await;
         node.store.state().level = level;
-        let (partition, consumer) = (node.partition(), Consumer::Numbered(1));
+        let partition = node.partition();
+        let consumer = Consumer::Numbered(1);
         let offset = |offset| Command::Offsets(vec![(partition, consumer, Some(offset))]);
         let outdated = plan_deletion(&node).await;
         node.change_catalog(1, |catalog| catalog.create_stream("other")).await;
@@ -84,7 +85,8 @@ async fn a_snapshot_with_a_later_start_offset_installs_over_visible_but_unapplie
     for visible in [2, 3] {
         let mut leader = TestNode::bootstrapped().await;
         leader.checkpoint_and_purge_log().await;
-        let (mut follower, first) = (leader.new_follower().await, leader.next_index());
+        let mut follower = leader.new_follower().await;
+        let first = leader.next_index();
         leader.propose_batches(1, &[1, 2, 3].map(|tag| (tag, LARGE_PAYLOAD_BYTES))).await;
         follower.replicate_from(&leader, first..first + 3).await;
         // Make the batches visible without applying them. As with evicted batches after a restart,
@@ -148,7 +150,8 @@ async fn a_backup_of_a_stopped_node_has_a_start_that_is_later_than_its_checkpoin
     node.propose(1, [Command::Starts(vec![(node.partition(), 5)])]).await;
     node.store.truncate_after(Some(last)).await.unwrap();
     let image = node.disk_image();
-    let (data, backup) = (image.path(""), image.path("backup"));
+    let data = image.path("");
+    let backup = image.path("backup");
     let open = |dir| Engine::builder(dir).shards(1).pin(false).huge_pages(false).open().unwrap();
     let stopped = open(&data);
     let expected = crate::expected_in_backup(&data, &stopped.client(), None);
@@ -163,7 +166,8 @@ async fn a_failed_read_does_not_lower_the_start_of_a_new_cluster() {
     let mut node = node_with_six_batches().await;
     node.trim(1, 2).await;
     let client = &node.store.engine_client;
-    let (log, unknown) = (client.log(PARTITION_ID), client.log(PartitionId::new(9, 9, 9)));
+    let log = client.log(PARTITION_ID);
+    let unknown = client.log(PartitionId::new(9, 9, 9));
     let bounds = log.bounds().await.unwrap();
     assert_eq!(start_of_first_visible_batch(&log, bounds).await.unwrap(), 2);
     assert!(start_of_first_visible_batch(&unknown, bounds).await.is_err());

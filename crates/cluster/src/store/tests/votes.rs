@@ -10,7 +10,8 @@ use crate::entry::Vote;
 #[tokio::test]
 async fn the_time_to_store_a_vote_is_measured() {
     let mut node = TestNode::bootstrapped().await;
-    let (store, vote) = (node.store.clone(), Vote::new(9, 1));
+    let store = node.store.clone();
+    let vote = Vote::new(9, 1);
     store.wait_until_all_flushed().await;
     let busy = store.write_lock.lock().await;
     let delay = async {

@@ -115,7 +115,8 @@ fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
     ];
     for change in changes {
         let before = fixture.model.snapshot();
-        let (mut requested, mut done) = (fixture.clone(), fixture.clone());
+        let mut requested = fixture.clone();
+        let mut done = fixture.clone();
         requested.request(change.clone());
         done.request_and_acknowledge(change.clone(), 0);
         let after = done.model.snapshot();
@@ -337,7 +338,8 @@ fn a_trim_must_end_at_a_batch_boundary_and_keep_unconsumed_messages() {
 fn acknowledgements_must_arrive_in_order_with_contiguous_offsets() {
     let mut fixture = Fixture::new();
     fixture.append(2, Ack::Written);
-    let (first, second) = (fixture.submit(Ack::Written), fixture.submit(Ack::Written));
+    let first = fixture.submit(Ack::Written);
+    let second = fixture.submit(Ack::Written);
     assert!(fixture.clone().acknowledge(first, Ack::Written, 3).is_err(), "a gap");
     assert!(fixture.clone().acknowledge(first, Ack::Written, 2).is_err(), "a reused offset");
     assert!(fixture.clone().acknowledge(second, Ack::Written, 4).is_err(), "out of order");

@@ -212,7 +212,8 @@ fn writes_are_torn_at_aligned_boundaries() {
 #[test]
 fn only_concurrent_writes_are_reordered() {
     let mut trace = TraceBuilder::default();
-    let (first, second) = (trace.submit_write(0, 1, 1), trace.submit_write(0, 1, 2));
+    let first = trace.submit_write(0, 1, 1);
+    let second = trace.submit_write(0, 1, 2);
     trace.complete_write(first);
     trace.complete_write(second);
     assert_eq!(

@@ -125,8 +125,8 @@ fn check_log(script: &Script, dir: &Path, steps_acked: usize, steps_started: usi
     }
     let client = engine.client();
     let found = read_log(script, &engine)?;
-    let (mut before, (step, after)) =
-        (script.steps[steps_acked - 1].1.clone(), &script.steps[steps_started - 1]);
+    let mut before = script.steps[steps_acked - 1].1.clone();
+    let (step, after) = &script.steps[steps_started - 1];
     match *step {
         // An ordinary log changes completely or not at all.
         _ if !script.is_replica => {}
@@ -146,7 +146,8 @@ fn check_log(script: &Script, dir: &Path, steps_acked: usize, steps_started: usi
     }
     // The recovered log must accept an append and a truncation. `check_backup` runs afterwards, so
     // it also verifies that they leave the backup unchanged.
-    let (log, end) = (client.log(PARTITION), found.end_offset());
+    let log = client.log(PARTITION);
+    let end = found.end_offset();
     if script.is_replica {
         log.append_stamped(batch(u128::MAX, end), Ack::Durable).wait()?;
         log.truncate_to(found.start + 1).wait()?;
@@ -177,7 +178,8 @@ fn check_backup(
         }
         opened => opened?,
     };
-    let (opened, expected) = (engine.opened(), &script.steps[number].1);
+    let opened = engine.opened();
+    let expected = &script.steps[number].1;
     if !opened.not_clean.is_empty() || !opened.unlisted.is_empty() {
         return Err(format!("the backup does not open clean: {opened:?}").into());
     }

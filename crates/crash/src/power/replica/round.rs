@@ -80,7 +80,8 @@ pub fn run_round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Resu
     for nth in 0..harness.power_cuts_per_recorded_run {
         let number =
             others.get(nth % per_pass / 2).copied().unwrap_or_else(|| random.pick(&appends));
-        let (from, to) = (acknowledged[number - 1], acknowledged[number]);
+        let from = acknowledged[number - 1];
+        let to = acknowledged[number];
         let flushes: Vec<usize> = trace.flushes_before(to).filter(|at| *at >= from).collect();
         let (position, pattern) = match (nth % 2, nth / per_pass) {
             (1, 0) => (to, WriteLossPattern::KeepNone),
@@ -131,14 +132,16 @@ fn record_trace_and_ack_positions(
 ) -> Result<(DeviceTrace, Vec<usize>), RoundError> {
     let mut device =
         RecordedLoopDevice::attach(harness.empty_fs_image.clone(), &harness.work_dir, seed)?;
-    let (point, recording) = (device.mount(harness.fs)?, device.recording());
+    let point = device.mount(harness.fs)?;
+    let recording = device.recording();
     let mut command = Command::new(&harness.program);
     command.arg(runtime::command_line_flag()).arg("write-replica").arg(seed.to_string()).arg(point);
     let result = run_and_record_trace_position_per_step(command, &recording);
     let (positions, error_output) =
         result.map_err(|error| HarnessError::new("run", &harness.program, &error))?;
     if positions.len() != steps || !error_output.is_empty() {
-        let (fs, done) = (harness.fs.name(), positions.len());
+        let fs = harness.fs.name();
+        let done = positions.len();
         let report =
             format!("seed {seed} on {fs}: the replica failed after {done} steps\n{error_output}");
         return Err(RoundError::Violation { report });
@@ -196,7 +199,8 @@ impl ImageCheckParams {
             .map_err(|error| HarnessError::new("run", program, &error))?;
         if !ended.status.is_some_and(|status| status.success()) {
             let how = if ended.hung { "hung" } else { "failed" };
-            let (fs, error_output) = (fs.name(), ended.stderr.trim_end());
+            let fs = fs.name();
+            let error_output = ended.stderr.trim_end();
             let report = format!("seed {seed} on {fs}: the check {how}\n{error_output}");
             return Err(RoundError::Violation { report });
         }
@@ -234,8 +238,10 @@ impl ImageCheckParams {
     fn parse(text: &str) -> Option<ImageCheckParams> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let [fs, seed, done, begun] = words[..] else { return None };
-        let (fs, seed) = (FileSystem::from_str(fs, false).ok()?, seed.parse().ok()?);
-        let (done, begun) = (done.parse().ok()?, begun.parse().ok()?);
+        let fs = FileSystem::from_str(fs, false).ok()?;
+        let seed = seed.parse().ok()?;
+        let done = done.parse().ok()?;
+        let begun = begun.parse().ok()?;
         let is_valid = 0 < done && done <= begun && begun <= Script::generate(seed).steps.len();
         is_valid.then_some(ImageCheckParams { fs, seed, steps_acked: done, steps_started: begun })
     }

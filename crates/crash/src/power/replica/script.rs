@@ -72,7 +72,8 @@ impl Script {
         let mut kinds: Vec<u8> = (0..5).collect();
         while !kinds.is_empty() {
             script.append_until_batch_count(BATCHES_PER_SEGMENT + 1, random);
-            let (start, end) = (script.expected_log.start, script.expected_log.end_offset());
+            let start = script.expected_log.start;
+            let end = script.expected_log.end_offset();
             script.push(match kinds.swap_remove(random.below(kinds.len() as u64) as usize) {
                 0 => ReplicaStep::Truncate(start + random.below(2) * BATCHES_PER_SEGMENT),
                 1 => ReplicaStep::Truncate(random.between(start + 1, end - 1)),
@@ -144,7 +145,8 @@ impl Script {
 /// new batch exactly overwrites a truncated one. If the truncation was not durable, the next old
 /// batch then looks like a valid continuation of the log, which exposes the bug.
 pub(super) fn batch(id: u128, offset: u64) -> Vec<u8> {
-    let (mut builder, payload) = (BatchBuilder::new(), vec![id as u8; PAYLOAD_BYTES]);
+    let mut builder = BatchBuilder::new();
+    let payload = vec![id as u8; PAYLOAD_BYTES];
     let message = Message::new(&payload).id(id).origin_timestamp(1);
     builder.push(message).expect("far below the limits of a batch");
     let mut bytes = builder.finish().expect("it has a message");

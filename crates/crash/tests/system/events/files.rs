@@ -37,7 +37,8 @@ fn recovery_of_an_unclosed_log_is_logged_with_its_statistics() {
     let data = dir.path().join("data");
     let (engine, client) = open_with_topic(builder(&data));
     client.append(PARTITION, batch(100), Ack::Durable).wait().expect("it fits");
-    let (manifest, older) = (partition_dir(&data).join("manifest"), dir.path().join("older"));
+    let manifest = partition_dir(&data).join("manifest");
+    let older = dir.path().join("older");
     fs::copy(&manifest, &older).expect("it is there");
     client.append(PARTITION, batch(5_000), Ack::Durable).wait().expect("it fits");
     engine.close_blocking().expect("nothing is wrong");

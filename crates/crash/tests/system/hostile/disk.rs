@@ -31,7 +31,8 @@ fn open_direct(path: &Path) -> File {
 #[test]
 fn operations_matching_no_fault_rule_pass_through_to_the_backing_directory() {
     let mounted = mount_disk();
-    let (point, backing) = (&mounted.mount_point, &mounted.backing_dir);
+    let point = &mounted.mount_point;
+    let backing = &mounted.backing_dir;
     fs::create_dir_all(point.join("a/b")).expect("directories can be made");
     let path = point.join("a/b/0.log");
     let file = open_direct(&path);
@@ -171,10 +172,8 @@ fn injected_short_reads_and_writes_end_at_or_inside_a_block_as_configured() {
 #[test]
 fn stalled_and_slow_operations_block_no_others_and_finish_when_the_faults_end() {
     let mounted = mount_disk();
-    let (held, free) = (
-        open_direct(&mounted.mount_point.join("0.log")),
-        open_direct(&mounted.mount_point.join("1.log")),
-    );
+    let held = open_direct(&mounted.mount_point.join("0.log"));
+    let free = open_direct(&mounted.mount_point.join("1.log"));
     mounted.disk.inject_faults(&[
         Rule::new(Op::Fdatasync, FileRole::Log, FaultResponse::Held { then: None })
             .when(AffectedOccurrences::Nth(0)),

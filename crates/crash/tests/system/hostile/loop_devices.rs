@@ -15,7 +15,8 @@ use crate::mounted_disk::temp_dir;
 /// Allocates all free space, down to the last block, to a file at `path`.
 fn fill_file_system(path: &Path) {
     let file = File::create(path).expect("the file system has an inode left");
-    let (mut end, mut step) = (0, 1 << 30);
+    let mut end = 0;
+    let mut step = 1 << 30;
     while step >= 4096 {
         let mode = rustix::fs::FallocateFlags::empty();
         match rustix::fs::fallocate(&file, mode, end, step) {
@@ -28,7 +29,8 @@ fn fill_file_system(path: &Path) {
 fn check_full_file_system(kind: &str, mib: u64) {
     let dir = temp_dir();
     let (point, _mounted) = mount_with_sector_size(dir.path(), kind, &[], mib, 512);
-    let (data, filler) = (point.join("data"), point.join("filler"));
+    let data = point.join("data");
+    let filler = point.join("filler");
     let running = RunningEngine::start(&data, 3);
     let start = running.counts();
     let outcome = running.wait_for_counts(&start, |_, new| has_progressed(new, 4)).and_then(|()| {
@@ -41,7 +43,8 @@ fn check_full_file_system(kind: &str, mib: u64) {
     });
     outcome.unwrap_or_else(|stalled| panic!("{kind}: {stalled}"));
     for (id, counters) in &running.counters {
-        let (counts, messages) = (counters.counts(), counters.error_messages());
+        let counts = counters.counts();
+        let messages = counters.error_messages();
         assert_eq!((counts.poisoned, counts.poll_errors), (0, 0), "{kind}: {id}: {messages:?}");
         let partition_path = format!("partitions/{}/", id.partition);
         assert!(messages.iter().all(|text| text.contains(&partition_path)), "{messages:?}");

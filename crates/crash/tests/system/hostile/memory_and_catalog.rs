@@ -30,7 +30,8 @@ fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
         FaultResponse::Held { then: None },
     )
     .in_partition(0)]);
-    let (stuck, free) = (PartitionId::new(0, 0, 0), PartitionId::new(0, 0, 2));
+    let stuck = PartitionId::new(0, 0, 0);
+    let free = PartitionId::new(0, 0, 2);
     let generator = BatchGenerator::new(5);
     let mut calls = Vec::new();
     let mut refused = 0;
@@ -55,7 +56,8 @@ fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
     let memory = client.stats().wait().expect("shards answer").memory;
     assert!(memory.iter().all(|shard| shard.write_bytes <= limits.write_bytes), "{memory:?}");
     mounted.disk.clear_faults();
-    let (mut stored, mut busy) = (0, 0);
+    let mut stored = 0;
+    let mut busy = 0;
     for call in calls {
         match call.wait() {
             Ok(_) => stored += 1,
@@ -78,7 +80,8 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
     // commit could use up a fault that is injected only once.
     let running = RunningEngine::start_with(builder(&mounted.mount_point).journal(false), 6);
     let client = running.engine.client();
-    let (catalog, name) = (client.catalog(), |nth: usize, what: &str| format!("{what} {nth}"));
+    let catalog = client.catalog();
+    let name = |nth: usize, what: &str| format!("{what} {nth}");
     let on = |op, errno| Rule::new(op, FileRole::Catalog, FaultResponse::Errno(errno));
     let rule_sets = [
         vec![on(Op::Write, libc::EIO)],
@@ -101,7 +104,9 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
     let mut to_delete = Vec::new();
     for (nth, rules) in rule_sets.iter().enumerate().rev() {
         let is_lasting = rules.iter().any(|rule| rule.when == AffectedOccurrences::Always);
-        let (kept, doomed, lost) = (name(nth, "kept"), name(nth, "goes"), name(nth, "lost"));
+        let kept = name(nth, "kept");
+        let doomed = name(nth, "goes");
+        let lost = name(nth, "lost");
         create(&doomed).expect("the disk is healthy");
         mounted.disk.inject_faults(rules);
         let text = create(&lost).expect_err("it cannot be written").to_string();

@@ -21,7 +21,8 @@ fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
         let engine = builder(&mounted.mount_point).open().expect("a healthy disk");
         let client = engine.client();
         create_topics(&client);
-        let (id, consumer) = (PartitionId::new(0, 0, 0), ConsumerKey::group(7));
+        let id = PartitionId::new(0, 0, 0);
+        let consumer = ConsumerKey::group(7);
         let generator = BatchGenerator::new(7);
         let append = |client: &Client, nth| {
             let batch = generator.batch(id, BatchKey::new(0, 0, nth));

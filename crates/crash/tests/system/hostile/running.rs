@@ -355,7 +355,8 @@ fn a_write_after_a_hung_one_never_blocks_the_shard() {
         let second = append(0, 300);
         // Hold the write long enough for it to count as slow.
         thread::sleep(Duration::from_millis(10));
-        let (other, (done, awaited)) = (append(1, 1), mpsc::channel());
+        let other = append(1, 1);
+        let (done, awaited) = mpsc::channel();
         thread::spawn(move || done.send(other.wait().is_ok()));
         let is_written = awaited.recv_timeout(WAIT_TIMEOUT);
         mounted.disk.clear_faults();

@@ -37,7 +37,8 @@ fn crash_image_needing_tail_rewrite() -> CrashImage {
 /// Runs traffic for a while, waits for all responses, and copies the files while the engine is
 /// still open. The copy is what a kill would leave.
 fn simulate_kill() -> CrashImage {
-    let (mounted, copy) = (mount_disk(), mount_disk());
+    let mounted = mount_disk();
+    let copy = mount_disk();
     let running = RunningEngine::start(&mounted.mount_point, 2);
     let start = running.counts();
     running

@@ -51,7 +51,8 @@ pub(super) async fn check_partition(
         report.faults.push(ObjectFault { key: key.clone(), detail });
         PublishedManifest::default()
     });
-    let (mut next, mut faults) = (listed.start, Vec::new());
+    let mut next = listed.start;
+    let mut faults = Vec::new();
     for segment in &listed.segments {
         if segment.base > next.max(listed.visible_start) {
             let detail = format!("lists no segment for offsets {next} to {}", segment.base - 1);
@@ -152,7 +153,8 @@ async fn check_segment(
 ) -> Result<Vec<ObjectFault>, Failure> {
     let [log, index] = [FileKind::Log, FileKind::Index]
         .map(|kind| segment.key(remote_partition.incarnation, kind));
-    let (mut faults, mut hints) = (Vec::new(), Vec::new());
+    let mut faults = Vec::new();
+    let mut hints = Vec::new();
     let mut fault =
         |key: &str, detail: String| faults.push(ObjectFault { key: key.to_owned(), detail });
     if objects.remove(&index).is_none() {
@@ -186,7 +188,9 @@ async fn check_segment(
             download_and_summarize(store, &log, segment.bytes, &mut summary).await?;
             let checksum = summary.finish();
             if let Some(lost) = summary.lost {
-                let (count, first, why) = (summary.lost_messages, lost.offsets.start, lost.why);
+                let count = summary.lost_messages;
+                let first = lost.offsets.start;
+                let why = lost.why;
                 fault(&log, format!("has {count} unreadable messages, from offset {first}: {why}"));
             } else if checksum != segment.checksum {
                 fault(&log, "has a wrong checksum".to_owned());

@@ -59,7 +59,9 @@ pub(crate) fn run(session: &mut Session, args: &BucketArgs) -> Result<(), Failur
         args.json.then(|| ListWriter::begin(&mut session.out, "partitions")).transpose()?;
     if list.is_none() {
         let RemoteCatalog { generation, partitions, ended, .. } = &catalog;
-        let (shown, live, ended) = (EscapedPath(location), partitions.len(), ended.len());
+        let shown = EscapedPath(location);
+        let live = partitions.len();
+        let ended = ended.len();
         writeln!(
             session.out,
             "{shown}: generation {generation}, {live} partitions, {ended} being deleted"

@@ -76,7 +76,8 @@ impl Display for RemotePartitionReport {
         for RemoteSegmentReport { key, first_offset, next_offset, bytes, .. } in
             self.segments.iter().flatten()
         {
-            let (last, bytes) = (next_offset - 1, HumanBytes(*bytes));
+            let last = next_offset - 1;
+            let bytes = HumanBytes(*bytes);
             writeln!(f, "          {key}: offsets {first_offset} to {last}, {bytes}")?;
         }
         for (from, to) in self.gaps.iter().filter_map(|gap| Some((gap.from, gap.to?))) {

@@ -151,7 +151,8 @@ fn next_line(
     max: usize,
 ) -> io::Result<ReadLineOutcome> {
     line.clear();
-    let (mut any, mut too_long) = (false, false);
+    let mut any = false;
+    let mut too_long = false;
     loop {
         let chunk = match input.fill_buf() {
             Ok(chunk) => chunk,

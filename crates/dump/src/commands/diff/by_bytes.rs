@@ -56,7 +56,8 @@ fn first_difference(
     a: &Partition,
     b: &Partition,
 ) -> Result<CommonPrefixLenAndDifference, Failure> {
-    let (mut left, mut right) = (LogReader::new(a), LogReader::new(b));
+    let mut left = LogReader::new(a);
+    let mut right = LogReader::new(b);
     let same = loop {
         let (one, other) = match (left.next_bytes(session)?, right.next_bytes(session)?) {
             (Some(one), Some(other)) => (one, other),
@@ -64,7 +65,8 @@ fn first_difference(
             _ => break false,
         };
         let len = one.len().min(other.len());
-        let (one, other) = (&one[..len], &other[..len]);
+        let one = &one[..len];
+        let other = &other[..len];
         // Comparing slices is faster in the usual case, in which they are equal.
         let differs = match one == other {
             true => None,
@@ -125,8 +127,8 @@ impl<'a> LogReader<'a> {
                 (Some((segment, source)), 0, 0);
         }
         let Some((_, source)) = &mut self.current_segment else { return Ok(None) };
-        let (at, len) =
-            (self.position, COMPARISON_WINDOW_BYTES.min(self.batch_end_position - self.position));
+        let at = self.position;
+        let len = COMPARISON_WINDOW_BYTES.min(self.batch_end_position - self.position);
         source.retry_if_truncated(|source| source.read_window(at, len).map(|_| ()))?;
         let window = source.read_window(at, len)?;
         Ok(Some(&window[..window.len().min(len as usize)]))
@@ -176,7 +178,8 @@ impl<'a> LogReader<'a> {
         if self.next_bytes(session)?.is_none() {
             return Ok(DifferenceLocation { path: dir, location: None });
         }
-        let (partition, at) = (self.partition, self.position);
+        let partition = self.partition;
+        let at = self.position;
         let Some((segment, source)) = &mut self.current_segment else {
             return Ok(DifferenceLocation { path: dir, location: None });
         };
@@ -248,7 +251,8 @@ struct ByteLocation {
 
 impl ByteLocation {
     fn outside_batch(position: u64) -> ByteLocation {
-        let (value, bytes) = ("not in a valid batch".to_string(), Vec::new());
+        let value = "not in a valid batch".to_string();
+        let bytes = Vec::new();
         ByteLocation {
             position,
             offset: None,
@@ -305,7 +309,8 @@ pub(super) fn print_difference(
             Some(location) => {
                 let hex: Vec<String> =
                     location.bytes_at_position.iter().map(|b| format!("{b:02x}")).collect();
-                let (position, hex) = (location.position, hex.join(" "));
+                let position = location.position;
+                let hex = hex.join(" ");
                 let field = location.field_name.map_or(String::new(), |field| format!("{field} "));
                 writeln!(out, "  {name} {path} at {position}: {field}{}", location.field_value)?;
                 writeln!(out, "    {hex}")?;

@@ -164,7 +164,8 @@ pub(super) fn compare(
     pair: [Option<&PartitionSnapshot>; 2],
 ) -> Result<ComparisonByOffset, Failure> {
     session.offset_gaps_by_partition = Some(Default::default());
-    let (mut result, everything) = (ComparisonByOffset::default(), Selection::everything());
+    let mut result = ComparisonByOffset::default();
+    let everything = Selection::everything();
     let mut open =
         |side: usize| pair[side].map(|it| LogCursor::open(session, it, &everything)).transpose();
     let mut sides = [open(0)?, open(1)?];

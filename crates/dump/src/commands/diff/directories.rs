@@ -78,7 +78,8 @@ pub(super) fn compare_and_print(
     pairs: &PartitionPairsByPath<'_>,
     args: &DiffArgs,
 ) -> Result<(), Failure> {
-    let (mut all, mut first) = (Vec::new(), None);
+    let mut all = Vec::new();
+    let mut first = None;
     for (path, pair) in pairs {
         let report = compare_partition_pair(session, watcher, path, *pair)?;
         if args.json {

@@ -38,10 +38,8 @@ pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure>
         TopicArgs::default()
             .discover_partitions(std::slice::from_ref(path), AcceptedInputs::SegmentsFromAnySource)
     };
-    let (a, b) = (
-        report_discovery_problems(session, find(&args.a))?,
-        report_discovery_problems(session, find(&args.b))?,
-    );
+    let a = report_discovery_problems(session, find(&args.a))?;
+    let b = report_discovery_problems(session, find(&args.b))?;
     if session.has_failed() && (a.is_empty() || b.is_empty()) {
         return Ok(());
     }

@@ -35,7 +35,9 @@ impl EvictedRange {
 
 impl fmt::Display for EvictedRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (side, from, last) = (self.side, self.from, self.to - 1);
+        let side = self.side;
+        let from = self.from;
+        let last = self.to - 1;
         write!(f, "offsets {from} to {last} were not compared: {side} has them only in its bucket")
     }
 }
@@ -68,10 +70,8 @@ pub(super) fn flag_unexplained_gaps_as_damage(
     let gaps = pair.map(|side| all.get(&side?.dir));
     for (own, other) in [(0, 1), (1, 0)] {
         let (Some(partition), Some(found)) = (pair[own], gaps[own]) else { continue };
-        let (start, other_start) = (
-            bucket_only_range(partition).end,
-            pair[other].map_or(u64::MAX, |it| bucket_only_range(it).end),
-        );
+        let start = bucket_only_range(partition).end;
+        let other_start = pair[other].map_or(u64::MAX, |it| bucket_only_range(it).end);
         let accepted = AcceptedLosses::read(&partition.dir);
         let is_explained = |gap: &Range<u64>| {
             // The gap is harmless if it is before the first local offset. It is also harmless if it

@@ -119,7 +119,9 @@ fn write_messages_as_ndjson(
 ) -> Result<(), Failure> {
     let mut line = Vec::new();
     visit_oldest_first(session, partitions, selection, &mut |session, at, batch| {
-        let (header, journal, names) = (batch.header(), at.journal_record_incarnation, at.names);
+        let header = batch.header();
+        let journal = at.journal_record_incarnation;
+        let names = at.names;
         let row_format = RowFormat {
             one_row_per_message: true,
             show_partition: false,

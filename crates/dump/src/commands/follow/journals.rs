@@ -166,7 +166,8 @@ fn record_offset_range(record: &VerifiedRecord<'_>) -> Range<u64> {
 }
 
 fn defer_record(deferred: &mut HashMap<u64, RecordsToReread>, record: &VerifiedRecord<'_>) {
-    let (group, offsets) = (record.group_position, record_offset_range(record));
+    let group = record.group_position;
+    let offsets = record_offset_range(record);
     let first = RecordsToReread {
         first_record_group_position: group,
         last_record_group_position: group,

@@ -101,7 +101,8 @@ pub(crate) fn run(
     // the error.
     let limit = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
-    let (mut tails, mut journals) = (BTreeMap::new(), FollowedJournals::default());
+    let mut tails = BTreeMap::new();
+    let mut journals = FollowedJournals::default();
     partitions.iter().for_each(|partition| journals.watch_journal_dir_of(&partition.dir));
     // Find the ends of the journals first, so that nothing is skipped that is written while the
     // partitions are opened.
@@ -126,7 +127,8 @@ pub(crate) fn run(
     let mut next_search = Instant::now() + PARTITION_DISCOVERY_INTERVAL_MIN;
     let mut search_times = [Duration::ZERO; 3];
     while !is_done(&rows) {
-        let (began, mut has_advanced) = (Instant::now(), false);
+        let began = Instant::now();
+        let mut has_advanced = false;
         for tail in tails.values_mut().filter(is_selected) {
             let was_replaced = tail.needs_topic_lookup;
             has_advanced |= tail.poll_and_check_for_more(session, &mut rows, &is_done)?;

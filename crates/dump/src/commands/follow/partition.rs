@@ -128,7 +128,8 @@ impl FollowedPartition {
             selection.has_explicit_offset_range = true;
         }
         let mut tail = FollowedPartition::new(partition, &selection);
-        let (partition, start) = (&tail.progress.partition, tail.progress.visible_start);
+        let partition = &tail.progress.partition;
+        let start = tail.progress.visible_start;
         let seek =
             if from == StartFrom::Start && start > 0 { StartFrom::Offset(start) } else { from };
         let visible = Selection {
@@ -280,7 +281,8 @@ impl FollowedPartition {
         let Some(reader) = &mut self.reader else { return Ok(false) };
         reader.source.refresh_len_and_discard_buffer()?;
         reader.source.set_pattern(AccessPattern::Sparse);
-        let (mut count, was_invalid) = (0, reader.is_at_invalid_bytes());
+        let mut count = 0;
+        let was_invalid = reader.is_at_invalid_bytes();
         while count < BATCHES_PER_POLL
             && !is_done(rows)
             && reader
@@ -359,8 +361,10 @@ impl FollowedPartition {
         selection: &Selection,
         is_overdue: bool,
     ) -> Result<bool, Failure> {
-        let (listed, dir) = (self.relist_segments(), &self.progress.partition.dir);
-        let (was, now) = (self.incarnation(), local_manifest(dir).map(|it| it.local.incarnation));
+        let listed = self.relist_segments();
+        let dir = &self.progress.partition.dir;
+        let was = self.incarnation();
+        let now = local_manifest(dir).map(|it| it.local.incarnation);
         let Some(listed) = listed.filter(|_| now.is_some() || was.is_none()) else {
             if is_overdue && !std::mem::replace(&mut self.was_deletion_reported, true) {
                 session.print_diagnostic(format_args!(
@@ -423,8 +427,8 @@ impl FollowedPartition {
         let was_created = self.reader.is_some() || self.incarnation().is_some();
         *self = FollowedPartition::new(listed, selection);
         if was_created {
-            let (dir, next) =
-                (EscapedPath(&self.progress.partition.dir), self.progress.next_offset);
+            let dir = EscapedPath(&self.progress.partition.dir);
+            let next = self.progress.next_offset;
             session.print_diagnostic(format_args!(
                 "{dir}: purged or replaced; restarting at offset {next}"
             ))?;

@@ -98,7 +98,8 @@ impl SegmentReader {
         on: impl FnOnce(BatchLocation<'_>, &Batch<'_>) -> Result<(), Failure>,
     ) -> Result<bool, Failure> {
         self.last_verification_error.clear();
-        let (at, len) = (self.position.position, self.source.len());
+        let at = self.position.position;
+        let len = self.source.len();
         let expect = Expect {
             partition_id: self.position.partition_id,
             next_offset: self.position.next_offset,
@@ -191,11 +192,9 @@ impl SegmentReader {
             return Ok(());
         }
         session.record_damage();
-        let (path, at, why) = (
-            EscapedPath(&self.segment.path),
-            self.position.position,
-            &self.last_verification_error,
-        );
+        let path = EscapedPath(&self.segment.path);
+        let at = self.position.position;
+        let why = &self.last_verification_error;
         session.print_diagnostic(format_args!("{path}: damage at {at}: {why}; {outcome}"))
     }
 }

@@ -167,7 +167,8 @@ impl BatchFinder<'_> {
     ) -> Result<Option<FoundBatch>, Failure> {
         let start = self.find_scan_start(source, expectations, selection)?;
         let len = source.len();
-        let (mut found, mut damaged) = (None, None);
+        let mut found = None;
+        let mut damaged = None;
         walk_from(source, expectations, start, &mut |event| match event {
             WalkEvent::Damage { position: at, expected_offset: offset, why } => {
                 damaged = Some(DamagedRange {

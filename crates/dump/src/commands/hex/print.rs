@@ -89,8 +89,11 @@ impl<'s> HexPrinter<'s> {
             let title = format!("{what} at {base} of {}", EscapedPath(path));
             writeln!(out, "{}", session.style.paint(Colour::Title, title))?;
         }
-        let (frame, hidden_frames, current_part) = (None, None, None);
-        let (separator, result) = ("\n", Ok(()));
+        let frame = None;
+        let hidden_frames = None;
+        let current_part = None;
+        let separator = "\n";
+        let result = Ok(());
         Ok(HexPrinter {
             session,
             options,

@@ -135,7 +135,8 @@ impl<'a> JournalListing<'a> {
 
 impl Display for JournalListing<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (journal, ring) = (self.journal, &self.journal.ring);
+        let journal = self.journal;
+        let ring = &self.journal.ring;
         write!(f, "{journal}")?;
         if let Some(head) = journal.valid_file_header() {
             let details = format!(

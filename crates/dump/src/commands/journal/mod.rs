@@ -129,7 +129,8 @@ fn print_messages(
     args: &JournalArgs,
     list: &mut Option<ListWriter>,
 ) -> Result<(), Failure> {
-    let (journal, style) = (listing.journal, session.style);
+    let journal = listing.journal;
+    let style = session.style;
     let path = EscapedPath(&journal.file.path);
     for fault in report::faults(journal).take(report::LISTED_FAULTS_MAX) {
         session.print_diagnostic(format_args!("{path}: {fault}"))?;

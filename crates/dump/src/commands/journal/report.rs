@@ -164,10 +164,13 @@ pub(crate) fn json(journal: &Journal) -> Value {
 /// The report as text: a summary line, and one line per fault.
 impl Display for Journal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (verdict, path) = (self.verdict().as_str(), EscapedPath(&self.file.path));
+        let verdict = self.verdict().as_str();
+        let path = EscapedPath(&self.file.path);
         let mut details = format!("journal, {}", state_name(self).replace('_', " "));
         if let Some(head) = self.valid_file_header() {
-            let (records, used, size) = (self.ring.records.len(), used_bytes(self), head.size);
+            let records = self.ring.records.len();
+            let used = used_bytes(self);
+            let size = head.size;
             let percent = 100 * used / size;
             details += &format!(", {records} records, {used} of {size} bytes used ({percent}%)");
         }

@@ -62,7 +62,8 @@ impl DiskUsageMeter {
         metadata: io::Result<Metadata>,
         repeated: Repeated,
     ) -> (u64, Vec<Failure>) {
-        let (mut bytes, mut failures) = (0, Vec::new());
+        let mut bytes = 0;
+        let mut failures = Vec::new();
         let mut pending = vec![(path.to_owned(), metadata)];
         while let Some((path, metadata)) = pending.pop() {
             let entries = metadata.map_err(Failure::io(&path, "stat")).and_then(|it: Metadata| {

@@ -20,7 +20,8 @@ pub(super) struct OutsideTopics {
 
 impl OutsideTopics {
     pub(super) fn find(data_dir: &Path) -> OutsideTopics {
-        let (mut found, mut ranked) = (OutsideTopics::default(), Vec::new());
+        let mut found = OutsideTopics::default();
+        let mut ranked = Vec::new();
         for path in found.list(data_dir) {
             match DataDirEntry::classify(path.file_name().unwrap_or_default()) {
                 DataDirEntry::Streams => found.add_level(&path, &LEVELS[1..]),

@@ -113,10 +113,8 @@ impl UsageSummary {
         if partition.has_all_segments && !self.added.insert(canonical_path(dir)) {
             return Ok(());
         }
-        let (path, sums) = (
-            topic_dir(dir),
-            UsageTotals::of_partition(session, &mut self.meter, partition, listing)?,
-        );
+        let path = topic_dir(dir);
+        let sums = UsageTotals::of_partition(session, &mut self.meter, partition, listing)?;
         let row = *self.rows.entry((canonical_path(&path), names.is_some())).or_insert_with(|| {
             self.topics.push(TopicTotals {
                 path,

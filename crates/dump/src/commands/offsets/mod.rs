@@ -54,7 +54,8 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
         args.topics.discover_partitions(&args.paths, AcceptedInputs::PlainFileSegments),
     )?;
     let unused = args.topics.never_used_partitions(&args.paths, &partitions);
-    let (mut logs, mut kinds) = (Vec::new(), BTreeSet::new());
+    let mut logs = Vec::new();
+    let mut kinds = BTreeSet::new();
     for (number, partition) in partitions.iter().chain(&unused).enumerate() {
         if !partition.has_all_segments {
             let why = "offsets are not stored in segments; pass the partition's directory";
@@ -187,7 +188,8 @@ fn read_stored_offsets(
     };
     for why in problems {
         session.record_damage();
-        let (dir, why) = (EscapedPath(dir), EscapedPath(Path::new(&why)));
+        let dir = EscapedPath(dir);
+        let why = EscapedPath(Path::new(&why));
         session.print_diagnostic(format_args!(
             "{dir}: stored offsets may be missing or outdated: {why}"
         ))?;

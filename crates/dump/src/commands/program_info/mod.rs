@@ -64,7 +64,8 @@ fn schema_of(output: JsonOutputKind) -> String {
 /// Returns the schema `text`, extended with the definitions `names` from the journal's schema.
 fn schema_with_journal_definitions(text: &str, names: &[&str]) -> String {
     let parse = |text| serde_json::from_str::<Value>(text).expect("schemas are JSON");
-    let (mut schema, journal) = (parse(text), parse(JOURNAL_SCHEMA));
+    let mut schema = parse(text);
+    let journal = parse(JOURNAL_SCHEMA);
     for name in names {
         schema["$defs"][name] = journal["$defs"][name].clone();
     }

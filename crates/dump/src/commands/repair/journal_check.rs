@@ -12,8 +12,8 @@ pub(super) fn reason_to_refuse_repair(
     session: &mut Session,
     partition: &Partition,
 ) -> Result<Option<String>, Failure> {
-    let (journals, dir) =
-        (Journals::for_partition(session, partition)?, EscapedPath(&partition.dir));
+    let journals = Journals::for_partition(session, partition)?;
+    let dir = EscapedPath(&partition.dir);
     if journals.has_read_error {
         let unread = EscapedPath(&journals.dir);
         return Ok(Some(format!(

@@ -428,7 +428,8 @@ pub(crate) fn check_or_rebuild_indexes(
             }
             let path = names::with_suffix(&report.path, names::INDEX_SUFFIX);
             let state = if rebuilt { "rebuilt" } else { report.index.as_str() };
-            let (name, batches) = (path.to_string_lossy(), report.batches);
+            let name = path.to_string_lossy();
+            let batches = report.batches;
             let json = || {
                 let object = |state| json!({"path": name, "index": state, "batches": batches});
                 match rebuilt {

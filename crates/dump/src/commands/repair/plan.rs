@@ -187,7 +187,8 @@ pub(crate) fn plan_repair(
 ) -> Result<RepairPlan, Failure> {
     // Skip local files that remain from evicted segments. The engine compares such a file with its
     // object in the bucket, so it must stay unchanged.
-    let (mut files, evicted) = (Vec::new(), TieringState::read(&partition.dir).evicted_offsets);
+    let mut files = Vec::new();
+    let evicted = TieringState::read(&partition.dir).evicted_offsets;
     for segment in &partition.segments {
         let Some(named_offset) =
             segment.offset_in_name.filter(|named_offset| !evicted.contains(named_offset))
@@ -205,8 +206,11 @@ pub(crate) fn plan_repair(
         .filter(|(.., scan)| scan.is_clean())
         .flat_map(|(.., scan)| scan.batch_runs.iter().map(|run| run.offsets.clone()))
         .collect();
-    let (mut plan, mut after, mut pending) = (RepairPlan::default(), Vec::new(), Vec::new());
-    let (mut damaged_names, mut misplaced) = (Vec::new(), Vec::new());
+    let mut plan = RepairPlan::default();
+    let mut after = Vec::new();
+    let mut pending = Vec::new();
+    let mut damaged_names = Vec::new();
+    let mut misplaced = Vec::new();
     let mut mark_matches_data = durable.mark().is_none_or(|mark| mark.position == 0);
     let mut time_regression_end = None;
     for (segment, named_offset, mut scan) in files {
@@ -420,7 +424,8 @@ impl RepairPlan {
         let conflicting =
             Vec::from_iter(self.replacements.extract_if(.., |file| taken_name(file).is_some()));
         self.unresolved_problems.extend(conflicting.iter().filter_map(|file| {
-            let (path, taken) = (EscapedPath(&file.path), taken_name(file)?);
+            let path = EscapedPath(&file.path);
+            let taken = taken_name(file)?;
             let remedy = match file.salvaged_runs[0].offsets.start == taken {
                 true => "exchange the names of the two files once",
                 false => "move that file out of the directory, which gives up any messages in it,",
@@ -438,7 +443,8 @@ impl RepairPlan {
     /// the repair.
     fn record_gaps_and_overlaps(&mut self, after: &[SegmentAfterRepair]) {
         for pair in after.windows(2) {
-            let (end, start) = (pair[0].offsets.end, pair[1].offsets.start);
+            let end = pair[0].offsets.end;
+            let start = pair[1].offsets.start;
             if end < start {
                 self.lost_offsets.push(OffsetRange { from: end, to: Some(start) });
             } else if end > start {
@@ -518,8 +524,10 @@ impl RepairPlan {
                 replacement.original_len
             ));
             for run in &replacement.salvaged_runs {
-                let (name, kept) = (segment_file_name(run.offsets.start), &run.byte_range);
-                let (from, to) = (run.offsets.start, run.offsets.end - 1);
+                let name = segment_file_name(run.offsets.start);
+                let kept = &run.byte_range;
+                let from = run.offsets.start;
+                let to = run.offsets.end - 1;
                 lines.push(format!(
                     "{path}: keep bytes {} to {} as {name}: {} batches, offsets {from} to {to}",
                     kept.start, kept.end, run.batches

@@ -247,7 +247,8 @@ fn a_durable_mark_moved_by_repair_survives_corruption_of_either_manifest_slot() 
         let scratch =
             scenarios().iter().map(create_partition).find(moves_mark).expect("a scenario");
         assert!(try_repair_with_step_limit(&scratch, usize::MAX));
-        let (mark, path) = (scratch.durable_mark(), scratch.0.join("manifest"));
+        let mark = scratch.durable_mark();
+        let path = scratch.0.join("manifest");
         let mut bytes = fs::read(&path).expect("read");
         bytes[slot + 30] ^= 1;
         fs::write(&path, bytes).expect("written");
@@ -258,7 +259,8 @@ fn a_durable_mark_moved_by_repair_survives_corruption_of_either_manifest_slot() 
 #[test]
 fn the_durable_mark_stays_in_an_existing_segment_if_a_file_is_left_unchanged() {
     let foreign = |first| testing::encode_batch_of_partition(1, first, &[b"a", b"b"]);
-    let (junk, split) = (|| vec![0xA5; 3000], || corrupt_batches(build_log(0, 5), &[2]));
+    let junk = || vec![0xA5; 3000];
+    let split = || corrupt_batches(build_log(0, 5), &[2]);
     // Each case has its segments, and the files that must stay unchanged.
     for (name, segments, unchanged) in [
         ("swapped", vec![(0, build_log(6, 2)), (6, build_log(0, 3))], &[0, 6][..]),
@@ -278,7 +280,8 @@ fn the_durable_mark_stays_in_an_existing_segment_if_a_file_is_left_unchanged() {
         let plan = plan_repair(&partition, &durable, AccessOptions::default()).expect("a plan");
         assert!(!plan.unresolved_problems.is_empty(), "{name}");
         apply::apply_and_list_quarantined(&partition, &plan, &mut |_| Ok(())).expect("applied");
-        let (files, mark) = (scratch.files_except_manifest(), scratch.durable_mark().expect("set"));
+        let files = scratch.files_except_manifest();
+        let mark = scratch.durable_mark().expect("set");
         let marked = files.get(&segment_file_name(mark.segment));
         let marked = marked.unwrap_or_else(|| panic!("{name}: no segment has {mark:?}"));
         if plan.new_manifest.is_some() {
@@ -295,8 +298,8 @@ fn the_durable_mark_stays_in_an_existing_segment_if_a_file_is_left_unchanged() {
 fn planning_a_repair_changes_no_files() {
     for scenario in scenarios() {
         let scratch = create_partition(&scenario);
-        let (files, contents) =
-            (scratch.files_except_manifest(), scratch.file_contents_including_quarantine().len());
+        let files = scratch.files_except_manifest();
+        let contents = scratch.file_contents_including_quarantine().len();
         assert!(!scratch.plan().is_empty(), "{}", scenario.name);
         crate::source::flock::forget_locks();
         let Ok(RepairOutcome::Finished(done)) =

@@ -66,8 +66,8 @@ impl RowFormatArgs {
     /// Returns the row format that the flags select.
     pub(crate) fn row_format(&self) -> RowFormat<'static> {
         let RowFormatArgs { messages, ndjson, payload } = *self;
-        let (messages, payload) =
-            (messages || payload.is_some(), payload.unwrap_or(PayloadEncoding::None));
+        let messages = messages || payload.is_some();
+        let payload = payload.unwrap_or(PayloadEncoding::None);
         RowFormat {
             one_row_per_message: messages,
             show_partition: false,

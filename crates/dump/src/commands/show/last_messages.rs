@@ -112,7 +112,8 @@ impl<'a> NewestBatches<'a> {
         session: &mut Session,
         on: &mut OnBatch<'_>,
     ) -> Result<(), Failure> {
-        let (mut bytes, mut flow) = (Vec::new(), Flow::Continue);
+        let mut bytes = Vec::new();
+        let mut flow = Flow::Continue;
         let failed = |error| {
             Failure::io(&temporary_dir_and_is_user_chosen().0, "read a temporary copy")(error)
         };

@@ -119,15 +119,13 @@ impl RowPrinter {
                 break;
             }
             if self.selection.matches(header, &frame) && self.begin_row_unless_skipped(session)? {
-                let (row_format, style) = (
-                    RowFormat {
-                        excerpt_pattern: self.excerpt_pattern(),
-                        journal_record_incarnation: at.journal_record_incarnation,
-                        names: at.names,
-                        ..self.format
-                    },
-                    session.style,
-                );
+                let row_format = RowFormat {
+                    excerpt_pattern: self.excerpt_pattern(),
+                    journal_record_incarnation: at.journal_record_incarnation,
+                    names: at.names,
+                    ..self.format
+                };
+                let style = session.style;
                 let row = rows::write_message_row(
                     &mut session.out,
                     at.position,

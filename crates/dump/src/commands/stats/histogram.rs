@@ -96,7 +96,8 @@ mod tests {
     #[test]
     fn buckets_cover_all_values_without_gaps_or_overlaps() {
         for at in 0..bucket_index(u64::MAX) {
-            let (first, next) = (bucket_start(at), bucket_start(at + 1));
+            let first = bucket_start(at);
+            let next = bucket_start(at + 1);
             assert!(first < next, "{at}");
             assert_eq!((bucket_index(first), bucket_index(next - 1)), (at, at));
         }
@@ -108,7 +109,8 @@ mod tests {
         let mut histogram = Histogram::default();
         (1..=10_000u64).for_each(|value| histogram.add(value));
         for percent in [1, 50, 90, 99, 100] {
-            let (exact, found) = (percent * 100, histogram.percentile(percent));
+            let exact = percent * 100;
+            let found = histogram.percentile(percent);
             assert!(found <= exact && exact - found <= exact / 8, "{percent}: {found}");
         }
         assert_eq!((histogram.min, histogram.max, histogram.mean()), (1, 10_000, 5_000));

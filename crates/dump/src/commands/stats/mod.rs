@@ -88,7 +88,8 @@ pub(crate) fn run(
     let mut stats = Stats::default();
     for partition in partitions {
         // The time between batches is measured only within a partition.
-        let (mut last, has_export) = (None::<BatchHeader>, partition.has_export());
+        let mut last = None::<BatchHeader>;
+        let has_export = partition.has_export();
         let one = std::slice::from_ref(partition);
         for_each_batch(session, one, selection, Order::Forwards, &mut |_, at, batch| {
             let header = batch.header();

@@ -88,10 +88,11 @@ pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
 
 fn throughput_panel(stats: &Stats) -> Panel {
     const MICROS_PER_SECOND: u64 = 1_000_000;
-    let (start, width) =
-        (stats.throughput.start_timestamp().unwrap_or(0), stats.throughput.interval_us());
+    let start = stats.throughput.start_timestamp().unwrap_or(0);
+    let width = stats.throughput.interval_us();
     let rates = stats.throughput.bytes_per_second();
-    let (max, count) = (rates.iter().max().copied().unwrap_or(0), rates.len() as u64);
+    let max = rates.iter().max().copied().unwrap_or(0);
+    let count = rates.len() as u64;
     let time = |number: u64| UtcTimestamp(start.saturating_add(number.saturating_mul(width)));
     let edge = |number| {
         let text = time(number).to_string();
@@ -120,7 +121,8 @@ fn throughput_panel(stats: &Stats) -> Panel {
 impl Panel {
     fn draw(&self, out: &mut impl Write, top: u64) -> io::Result<()> {
         write_text(out, MARGIN_PX, top + 14, 12, &self.title)?;
-        let (base, right) = (top + 32 + PLOT_HEIGHT, PLOT_LEFT + PLOT_WIDTH);
+        let base = top + 32 + PLOT_HEIGHT;
+        let right = PLOT_LEFT + PLOT_WIDTH;
         let max = self.bar_values_and_tooltips.iter().map(|bar| bar.0).max().unwrap_or(0).max(1);
         let step = tick_step(max);
         let ticks = max.div_ceil(step);
@@ -141,7 +143,8 @@ impl Panel {
         for ((value, hint), number) in self.bar_values_and_tooltips.iter().zip(0..) {
             let height = (u128::from(*value) * u128::from(PLOT_HEIGHT) / full) as u64;
             let height = height.max(u64::from(*value > 0));
-            let (x, y) = (edge(number) + 1, base - height);
+            let x = edge(number) + 1;
+            let y = base - height;
             let width = (edge(number + 1) - edge(number)).saturating_sub(2).max(1);
             writeln!(
                 out,
@@ -160,7 +163,8 @@ impl Panel {
         write_line(out, (PLOT_LEFT, base), (right, base), "#555555")?;
         write_line(out, (PLOT_LEFT, base), (PLOT_LEFT, base - PLOT_HEIGHT), "#555555")?;
         write_axis_label(out, PLOT_LEFT + PLOT_WIDTH / 2, base + 34, "middle", &self.x_title)?;
-        let (x, y) = (MARGIN_PX + 6, base - PLOT_HEIGHT / 2);
+        let x = MARGIN_PX + 6;
+        let y = base - PLOT_HEIGHT / 2;
         writeln!(out, "<g transform=\"rotate(-90 {x} {y})\">")?;
         write_axis_label(out, x, y, "middle", self.y_title)?;
         writeln!(out, "</g>")
@@ -179,7 +183,8 @@ fn write_line(
     to: (u64, u64),
     colour: &str,
 ) -> io::Result<()> {
-    let ((x1, y1), (x2, y2)) = (from, to);
+    let (x1, y1) = from;
+    let (x2, y2) = to;
     writeln!(out, "<line x1=\"{x1}\" y1=\"{y1}\" x2=\"{x2}\" y2=\"{y2}\" stroke=\"{colour}\"/>")
 }
 

@@ -88,10 +88,11 @@ pub(crate) fn check_continuity(
 
 /// Creates the fault for a segment whose successor does not start where the segment ends.
 fn discontinuity_fault(report: &SegmentReport, start_offset: Option<u64>) -> SegmentFault {
-    let (end_offset, to_value) = (report.next_offset(), |n: Option<u64>| {
-        n.map_or(ExpectedOrFoundValue::Nothing, ExpectedOrFoundValue::Number)
-    });
-    let (expected, found) = (to_value(end_offset), to_value(start_offset));
+    let end_offset = report.next_offset();
+    let to_value =
+        |n: Option<u64>| n.map_or(ExpectedOrFoundValue::Nothing, ExpectedOrFoundValue::Number);
+    let expected = to_value(end_offset);
+    let found = to_value(start_offset);
     let detail = match (end_offset, start_offset) {
         (Some(end_offset), Some(start_offset)) => {
             format!(
@@ -101,7 +102,9 @@ fn discontinuity_fault(report: &SegmentReport, start_offset: Option<u64>) -> Seg
         _ => "the next segment is not contiguous with this one".to_string(),
     };
     let position = report.file_bytes - report.trailing_zero_bytes;
-    let (offset, field, resumes_at) = (end_offset, "next_segment", None);
+    let offset = end_offset;
+    let field = "next_segment";
+    let resumes_at = None;
     SegmentFault {
         position,
         offset,

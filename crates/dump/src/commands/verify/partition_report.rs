@@ -349,7 +349,8 @@ impl Display for PartitionReport {
             writeln!(f, "{}", WrappedLine(format!("journal   {path}"), details))?;
         }
         if !self.bucket_only_offsets.is_empty() {
-            let (first, last) = (self.bucket_only_offsets.start, self.bucket_only_offsets.end - 1);
+            let first = self.bucket_only_offsets.start;
+            let last = self.bucket_only_offsets.end - 1;
             let details = format!("offsets {first} to {last} only in the bucket, not checked");
             writeln!(f, "{}", WrappedLine(format!("bucket    {path}"), details))?;
         }

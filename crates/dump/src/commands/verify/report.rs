@@ -200,7 +200,8 @@ impl SegmentFault {
     ) -> SegmentFault {
         let (expected, found) = expected_and_found(why.kind);
         let detail = why.to_string();
-        let (position, field) = (at, why.field);
+        let position = at;
+        let field = why.field;
         SegmentFault {
             position,
             offset,
@@ -330,8 +331,8 @@ fn skipped_check_json(SkippedCheck { kind, byte_range: range, detail }: &Skipped
 /// The report as text: a summary line, and one line per fault and finding.
 impl Display for SegmentReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (batches, messages) =
-            (PluralizedCount(self.batches, "batch"), PluralizedCount(self.messages, "message"));
+        let batches = PluralizedCount(self.batches, "batch");
+        let messages = PluralizedCount(self.messages, "message");
         let mut details = format!("{batches}, {messages}");
         if let (Some(first), Some(last)) = (self.first_offset, self.last_offset) {
             details += &format!(", offsets {first} to {last}");

@@ -91,7 +91,8 @@ impl ReplaySimulation {
                 _ => {}
             }
         }
-        let (quarantine, mut kept) = (dir.join(QUARANTINE_DIR), Vec::new());
+        let quarantine = dir.join(QUARANTINE_DIR);
+        let mut kept = Vec::new();
         match quarantine.read_dir().and_then(Iterator::collect) {
             Ok(files) => kept = files,
             Err(error) if is_missing(&error) => {}
@@ -121,7 +122,8 @@ impl ReplaySimulation {
         journal: &Journal,
         record: &JournalRecord,
     ) -> RecordState {
-        let (base, end) = (record.base_offset, end_offset(record));
+        let base = record.base_offset;
+        let end = end_offset(record);
         if self.first_reassigned_offset.is_some_and(|offset| end > offset)
             || self.truncation.voids_journaled_batch(record.base_timestamp)
         {
@@ -307,13 +309,16 @@ impl Backlog {
         selection: &Selection,
     ) -> Result<Backlog, Failure> {
         Journals::for_partition(session, partition)?.report_losses(session)?;
-        let (offsets, visible_start) = (&selection.offsets, selection.visible_start());
+        let offsets = &selection.offsets;
+        let visible_start = selection.visible_start();
         let mut backlog = Backlog { visible_start, ..Backlog::read(session, partition)? };
         backlog.records.retain(|(_, record)| end_offset(record) > visible_start);
         for lost in &backlog.lost_offsets {
             if lost.start < offsets.end && offsets.start < lost.end {
                 session.record_damage();
-                let (dir, first, last) = (EscapedPath(&partition.dir), lost.start, lost.end - 1);
+                let dir = EscapedPath(&partition.dir);
+                let first = lost.start;
+                let last = lost.end - 1;
                 session.print_diagnostic(format_args!(
                     "{dir}: offsets {first} to {last} are readable neither in the journal nor in a \
                      segment; run corelog-dump journal for details"

@@ -77,7 +77,8 @@ impl Journals {
         let is_quarantine = discover::is_quarantine(&self.dir);
         let mut files = Vec::new();
         for (entry, _) in discover::sorted_dir_entries(&self.dir)? {
-            let (name, path) = (entry.file_name(), entry.path());
+            let name = entry.file_name();
+            let path = entry.path();
             let quarantined = kind::journal_shard(&path).filter(|_| is_quarantine);
             let why = match quarantined
                 .map_or(JournalDirEntry::classify(name), JournalDirEntry::Journal)

@@ -94,7 +94,8 @@ impl Journal {
     }
 
     fn new(file: Segment, head: FileHeaderState) -> Journal {
-        let (ring, reader) = (RingContents::default(), RefCell::default());
+        let ring = RingContents::default();
+        let reader = RefCell::default();
         Journal {
             file,
             file_bytes: 0,
@@ -198,7 +199,8 @@ impl Journal {
         let (Some(source), Some(head)) = (reader.as_mut(), self.valid_file_header()) else {
             return Ok(None);
         };
-        let (at, len) = (self.file_position_of(record.position), record.batch.len());
+        let at = self.file_position_of(record.position);
+        let len = record.batch.len();
         let window = source.read_window(at, (journal_record::LEN + len) as u64)?;
         let batch = window.split_first_chunk().and_then(|(header, rest)| {
             let batch = UnverifiedBatch::new(rest.get(..len)?).ok()?;

@@ -61,7 +61,8 @@ impl JournalFollower {
         // crash. If no engine is running, get the real position by scanning the journal.
         let synced =
             if source.is_in_use() { 0 } else { Journal::read(&file, access)?.ring.synced_position };
-        let (has_lost_head, was_loss_reported) = (false, false);
+        let has_lost_head = false;
+        let was_loss_reported = false;
         Ok(JournalFollower {
             file,
             source,
@@ -113,12 +114,13 @@ impl JournalFollower {
     ) -> Result<bool, Failure> {
         let Some(head) = self.reread_file_header(session)? else { return Ok(false) };
         self.next_group_position = self.next_group_position();
-        let (began, mut is_in_damage) = (self.next_group_position, false);
+        let began = self.next_group_position;
+        let mut is_in_damage = false;
         while self.next_group_position < position_limit
             && !(head.is_closed && self.next_group_position >= head.synced)
         {
-            let (position, is_synced) =
-                (self.next_group_position, self.next_group_position < self.synced_position);
+            let position = self.next_group_position;
+            let is_synced = self.next_group_position < self.synced_position;
             if position - began >= BYTES_BEFORE_READ_AHEAD {
                 self.source.set_pattern(AccessPattern::Sequential);
             }
@@ -211,9 +213,12 @@ fn read_group<'a>(
         return Ok(None);
     };
     let Some(bytes) = source.read_window(byte, len)?.get(..len as usize) else { return Ok(None) };
-    let (mut records, mut is_intact, mut done) = (Vec::new(), true, group::LEN);
+    let mut records = Vec::new();
+    let mut is_intact = true;
+    let mut done = group::LEN;
     for (record, batch) in head.group_records(position, len, bytes) {
-        let (incarnation, batch_byte) = (record.incarnation, byte + record.batch.start as u64);
+        let incarnation = record.incarnation;
+        let batch_byte = byte + record.batch.start as u64;
         let at = BatchLocation {
             journal_record_incarnation: Some(incarnation),
             ..BatchLocation::in_segment(file, batch_byte)

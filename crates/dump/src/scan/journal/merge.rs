@@ -34,7 +34,8 @@ impl<'a> BacklogMerge<'a> {
         selection: &'a Selection,
         order: Order,
     ) -> BacklogMerge<'a> {
-        let (mut remaining, offsets) = (backlog.records, &selection.offsets);
+        let mut remaining = backlog.records;
+        let offsets = &selection.offsets;
         remaining.retain(|(_, it)| offsets.start < end_offset(it) && it.base_offset < offsets.end);
         if order == Order::Backwards {
             remaining.reverse();
@@ -57,7 +58,8 @@ impl<'a> BacklogMerge<'a> {
         offset: Option<u64>,
         on: &mut OnBatch<'_>,
     ) -> Result<Flow, Failure> {
-        let (order, selection) = (self.order, self.selection);
+        let order = self.order;
+        let selection = self.selection;
         let is_due = |record: &JournalRecord| match (offset, order) {
             (None, _) => true,
             (Some(offset), Order::Forwards) => record.base_offset <= offset,
@@ -73,7 +75,8 @@ impl<'a> BacklogMerge<'a> {
                 if self.visit_drained_batches(session, on)? == Flow::Stop {
                     return Ok(Flow::Stop);
                 }
-                let (path, journal) = (&journal.file.path, Some(record.incarnation));
+                let path = &journal.file.path;
+                let journal = Some(record.incarnation);
                 match selection.may_match_batch(batch.header()) {
                     true => on(
                         session,
@@ -93,7 +96,8 @@ impl<'a> BacklogMerge<'a> {
                 Some(Flow::Continue) => {}
                 Some(Flow::Stop) => return Ok(Flow::Stop),
                 None => {
-                    let (start, end) = (record.base_offset, end_offset(&record));
+                    let start = record.base_offset;
+                    let end = end_offset(&record);
                     let run = self.unvisited_drained_offsets.get_or_insert(start..end);
                     *run = run.start.min(start)..run.end.max(end);
                 }

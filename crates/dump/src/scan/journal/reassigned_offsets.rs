@@ -63,8 +63,8 @@ fn timestamp_at(
     else {
         return Ok(None);
     };
-    let (expectations, mut timestamp) =
-        (durable_mark::segment_expectations(&partition, segment, durable), None);
+    let expectations = durable_mark::segment_expectations(&partition, segment, durable);
+    let mut timestamp = None;
     segment.open(access)?.retry_if_truncated(|source| {
         let walked = walk_from(
             source,

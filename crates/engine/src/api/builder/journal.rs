@@ -80,7 +80,8 @@ impl EngineBuilder {
         resources: &Resources,
         shards: usize,
     ) -> Result<Option<JournalSettings>, InvalidLimit> {
-        let (min, max) = (JOURNAL_BYTES_MIN as usize, JOURNAL_BYTES_MAX as usize);
+        let min = JOURNAL_BYTES_MIN as usize;
+        let max = JOURNAL_BYTES_MAX as usize;
         let default = (resources.memory_bytes / 8 / shards).clamp(min, DEFAULT_JOURNAL_BYTES);
         let value = self.journal_bytes.unwrap_or(default);
         if !(min..=max).contains(&value) {

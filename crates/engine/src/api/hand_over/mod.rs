@@ -229,7 +229,8 @@ impl HandOverRun {
         timeout: Duration,
         mut keep_waiting: impl FnMut(HandOverProgress, &str) -> bool,
     ) -> Result<(), HandOverError> {
-        let (mut last, mut since) = (self.progress(), Instant::now());
+        let mut last = self.progress();
+        let mut since = Instant::now();
         loop {
             let has_responded = self.store.activity().has_responded;
             let timeout =

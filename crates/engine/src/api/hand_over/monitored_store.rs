@@ -65,7 +65,8 @@ impl MonitoredStore {
 
     /// Wraps a write that extends the object `key` to byte `end`, and records its progress.
     fn monitor_write(&self, key: &str, end: u64, request: Request<()>) -> Request<()> {
-        let (monitored, request) = (self.clone(), self.record_outcome_of(request));
+        let monitored = self.clone();
+        let request = self.record_outcome_of(request);
         let Some(segment) = segment_id_from_key(key) else { return request };
         Box::pin(async move {
             request.await?;
@@ -89,7 +90,8 @@ impl ObjectStore for MonitoredStore {
     }
 
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
-        let (monitored, end) = (self.clone(), range.end);
+        let monitored = self.clone();
+        let end = range.end;
         let request = self.record_outcome_of(self.store.get_range(key, range));
         let Some(segment) = segment_id_from_key(key) else { return request };
         Box::pin(async move {
@@ -118,8 +120,9 @@ impl ObjectStore for MonitoredStore {
     }
 
     fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
-        let (begun, monitored, key) =
-            (self.record_outcome_of(self.store.upload(key)), self.clone(), key.to_owned());
+        let begun = self.record_outcome_of(self.store.upload(key));
+        let monitored = self.clone();
+        let key = key.to_owned();
         Box::pin(async move {
             Ok(Box::new(MonitoredUpload {
                 upload: begun.await?,

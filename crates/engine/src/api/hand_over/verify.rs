@@ -43,8 +43,8 @@ pub(super) async fn check_catalog_is_in_bucket(
     client: &Client,
     tier: &Tier,
 ) -> Result<(), VerifyError> {
-    let (dir, outdated) =
-        (client.control.reconciler.dir(), || "the bucket's catalog is not current".to_owned());
+    let dir = client.control.reconciler.dir();
+    let outdated = || "the bucket's catalog is not current".to_owned();
     let not_owner = || VerifyError::Failed(HandOverError::NotOwner);
     let status = client.control.tiering.as_ref().map(|worker| worker.status()).unwrap_or_default();
     if status.needs_restore || (status.is_new && status.is_fenced) {
@@ -122,7 +122,8 @@ pub(super) async fn check_partition_is_in_bucket(
     }
     let published_until = published_end_offset(client, id).await?;
     let manifest = read_manifest(tier, incarnation).await?.value.unwrap_or_default();
-    let (ours, theirs) = (bounds.start..bounds.end, manifest.start..manifest.end());
+    let ours = bounds.start..bounds.end;
+    let theirs = manifest.start..manifest.end();
     require_uploaded(ours == theirs, || {
         format!("{id} has the offsets {ours:?}, the bucket {theirs:?}")
     })?;

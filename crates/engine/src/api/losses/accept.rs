@@ -85,7 +85,8 @@ impl LossSurvey<'_> {
         let response = self
             .query_lost_ranges(id, &LossQuery::AcceptEach(Vec::new()))
             .ok_or(AcceptError::TimedOut)?;
-        let (is_served, dir) = (response.is_ok(), self.dir.partition_dir(id));
+        let is_served = response.is_ok();
+        let dir = self.dir.partition_dir(id);
         let loss = decision.find_acceptable_loss(self.partition_losses(id, Some(response))?)?;
         if let LossId::Tail(_, offset) = loss.id {
             self.accept_tail_loss(id, offset)?;

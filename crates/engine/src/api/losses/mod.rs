@@ -87,7 +87,9 @@ impl Loss {
             LossId::Journal => None,
             LossId::Directory(id) | LossId::Messages(id, _) | LossId::Tail(id, _) => Some(id),
         };
-        let (offsets, cause, state) = (start..u64::MAX, cause.to_owned(), LossState::Lost);
+        let offsets = start..u64::MAX;
+        let cause = cause.to_owned();
+        let state = LossState::Lost;
         let (tried, evidence) = Default::default();
         Loss { id, partition, offsets, cause, tried, is_uncertain: false, state, evidence }
     }

@@ -51,8 +51,8 @@ impl<'a> LossSurvey<'a> {
         if ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());
         }
-        let (control, survey) =
-            (&*client.control, LossSurvey::without_bucket_check(client, timeout));
+        let control = &*client.control;
+        let survey = LossSurvey::without_bucket_check(client, timeout);
         let mut incarnations =
             Vec::from_iter(control.catalog.model().partitions_by_incarnation().into_keys());
         sort::ascending(&mut incarnations);
@@ -81,8 +81,8 @@ impl<'a> LossSurvey<'a> {
     }
 
     pub(super) fn all_losses(&self, query: LossQuery) -> Result<Vec<Loss>, ControlError> {
-        let (mut losses, partitions) =
-            (self.journal_losses(), self.client.control.incarnations_of_ever_used_partitions());
+        let mut losses = self.journal_losses();
+        let partitions = self.client.control.incarnations_of_ever_used_partitions();
         if self.bucket_status == Err(BucketCheckError::TimedOut) {
             // The object store did not respond. Each partition query would wait for it again, so
             // report all partitions as unverified instead.
@@ -93,7 +93,8 @@ impl<'a> LossSurvey<'a> {
             );
             return Ok(losses);
         }
-        let (mut waiting, mut sent) = (partitions.into_iter(), VecDeque::new());
+        let mut waiting = partitions.into_iter();
+        let mut sent = VecDeque::new();
         // These do not count towards the limit, so that they cannot hide an unresolved loss.
         let mut skipped = Vec::new();
         while losses.len() < LISTED_LOSSES_MAX {
@@ -202,8 +203,8 @@ impl<'a> LossSurvey<'a> {
 
     /// Returns one loss for each partition that a lost journal has made read-only.
     pub(super) fn journal_losses(&self) -> Vec<Loss> {
-        let (all, dir) =
-            (&self.client.control.reconciler.journals().losses, self.dir.journal_dir());
+        let all = &self.client.control.reconciler.journals().losses;
+        let dir = self.dir.journal_dir();
         let evidence = Vec::from_iter(all.iter().map(|it| &*it.acceptance_marker_line)).join("\n");
         let is_restored = all.iter().any(|journal| journal.is_lost_file_replaced());
         let mut losses = Vec::new();
@@ -322,7 +323,8 @@ impl<'a> LossSurvey<'a> {
                     false if is_uncertain && tried.is_empty() => LossState::Unverified,
                     false => LossState::Lost,
                 };
-                let (evidence, partition) = (files.damage_fingerprint(&offsets), Some(id));
+                let evidence = files.damage_fingerprint(&offsets);
+                let partition = Some(id);
                 let id = LossId::Messages(id, offsets.clone());
                 Loss { id, partition, offsets, cause, tried, is_uncertain, state, evidence }
             };

@@ -49,7 +49,8 @@ impl LossSurvey<'_> {
         incarnation: u64,
         offset: u64,
     ) -> io::Result<Vec<Loss>> {
-        let (mut evidence, mut causes) = (format!("incarnation {incarnation}"), Vec::new());
+        let mut evidence = format!("incarnation {incarnation}");
+        let mut causes = Vec::new();
         for path in self.quarantined_tail_paths(id, offset).map_err(io::Error::other)? {
             let file = fs::metadata(&path)?;
             evidence +=
@@ -138,8 +139,11 @@ fn last_batch_header_in_file(
     id: PartitionId,
     offset: u64,
 ) -> io::Result<Option<BatchHeader>> {
-    let (file, mut window) = (File::open(path)?, [0; 16 * BATCH_HEADER_LEN]);
-    let (len, mut at, mut last) = (file.metadata()?.len(), 0, None::<BatchHeader>);
+    let file = File::open(path)?;
+    let mut window = [0; 16 * BATCH_HEADER_LEN];
+    let len = file.metadata()?.len();
+    let mut at = 0;
+    let mut last = None::<BatchHeader>;
     while at < len {
         // The file was stored without its trailing zeros, so pad the window with zeros.
         window.fill(0);

@@ -71,7 +71,8 @@ fn names_are_free_text_of_one_to_255_bytes_and_unique() {
     {
         apply_change(&mut model, |m| m.plan_create_stream(good, 1));
     }
-    let (long, longer) = ("x".repeat(255), "x".repeat(256));
+    let long = "x".repeat(255);
+    let longer = "x".repeat(256);
     apply_change(&mut model, |m| m.plan_create_stream(&long, 1));
     assert_rejected(model.plan_create_stream(&longer, 1), &["256", "255"]);
     assert_rejected(model.plan_create_stream("", 1), &["name"]);

@@ -67,8 +67,10 @@ fn a_failed_sync_removes_a_new_entry_but_not_an_existing_one() {
 
 #[test]
 fn a_rename_is_undone_if_syncing_the_source_or_target_directory_fails() {
-    let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (from, to) = (source.path().join("a"), target.path().join("b"));
+    let source = tempfile::tempdir().unwrap();
+    let target = tempfile::tempdir().unwrap();
+    let from = source.path().join("a");
+    let to = target.path().join("b");
     fs::write(&from, b"data").unwrap();
     for after in [0, 1] {
         run_with_failing_sync(after, || rename(&from, &to));

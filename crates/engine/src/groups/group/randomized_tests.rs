@@ -177,7 +177,8 @@ impl GroupHarness {
         self.group.complete_overdue_handovers(self.now_us);
         assert_eq!(self.group.next_handover_deadline_us, u64::MAX, "no handover is pending");
         let owned = self.group.member_infos().into_iter().map(|info| info.partitions.len());
-        let (min, max) = (owned.clone().min(), owned.max());
+        let min = owned.clone().min();
+        let max = owned.max();
         assert!(max.unwrap_or(0) - min.unwrap_or(0) <= 1, "{:?}", self.group.member_infos());
     }
 }

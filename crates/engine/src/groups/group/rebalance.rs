@@ -73,8 +73,8 @@ impl Group {
     fn partitions_beyond_fair_share(&self) -> Vec<u32> {
         let members =
             u32::try_from(self.member_slots_by_client.len()).expect("members are limited");
-        let (fair, mut left_over) =
-            ((self.partition_count / members) as usize, self.partition_count % members);
+        let fair = (self.partition_count / members) as usize;
+        let mut left_over = self.partition_count % members;
         let mut excess = Vec::new();
         for slot in self.occupied_member_slots() {
             let member = self.member(slot);

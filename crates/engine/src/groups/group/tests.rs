@@ -56,7 +56,8 @@ fn apply_and_check_assignments(
     partitions: u32,
     rows: &[OpWithExpectedGenerationAndAssignment<'_>],
 ) {
-    let (mut group, mut now_us) = (Group::new(partitions, HANDOVER_TIMEOUT_US), 0);
+    let mut group = Group::new(partitions, HANDOVER_TIMEOUT_US);
+    let mut now_us = 0;
     for (number, (step, generation, want)) in rows.iter().enumerate() {
         apply_operation(&mut group, *step, &mut now_us);
         let at = format!("{name}, step {number}: {step:?}");

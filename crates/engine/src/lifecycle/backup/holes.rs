@@ -71,7 +71,8 @@ impl PartitionDownload<'_> {
 
     /// Divides the offsets between the evicted ones and the active segment at the copy's files.
     fn sealed_extents(&self, snapshot: &Snapshot) -> Result<Vec<Range<u64>>, IoError> {
-        let (start, end) = (snapshot.evicted().end, snapshot.end().segment);
+        let start = snapshot.evicted().end;
+        let end = snapshot.end().segment;
         let mut bounds = Vec::from([start, end]);
         for file in list_dir(self.destination_dir)? {
             if let PartitionDirEntry::Segment(base) = PartitionDirEntry::classify(file.file_name())
@@ -104,7 +105,8 @@ impl PartitionDownload<'_> {
                 seek_batch(&log, &object, segment.base..offset)
                     .map_err(to_io_error(IoOp::Read, &file.0))
             };
-            let ((first, from), (next, to)) = (seek(part.start)?, seek(part.end)?);
+            let (first, from) = seek(part.start)?;
+            let (next, to) = seek(part.end)?;
             if (first..next) != part || object.lost_offsets.iter().any(|it| overlap(it, &part)) {
                 return Ok(None);
             }

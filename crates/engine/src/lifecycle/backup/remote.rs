@@ -147,7 +147,8 @@ impl PartitionDownload<'_> {
     ) -> Result<u64, BackupError> {
         create_dirs(self.destination_dir)?;
         let unlisted = self.fetch_segment_list(evicted_offsets_not_in_manifest(snapshot))?;
-        let (mut bytes, mut unordered_end) = (0, 0);
+        let mut bytes = 0;
+        let mut unordered_end = 0;
         let known = self.known_manifest(snapshot, from);
         let published = published_segments(snapshot, known.as_ref()).copied();
         let segments = Vec::from_iter(published.chain(unlisted));

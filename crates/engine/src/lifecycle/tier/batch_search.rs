@@ -80,7 +80,9 @@ async fn find_last_batch<E>(
     let nearest = hints.last().map(|hint| (hint.base_offset, hint.position));
     for (offset, mut at) in nearest.into_iter().chain([(offsets.start, 0)]) {
         let mut walk = Walk::new(partition, offset..u64::MAX, at..bytes, hints.clone());
-        let (mut last, mut reached, mut step) = (None, offset, READ_BYTES_MIN);
+        let mut last = None;
+        let mut reached = offset;
+        let mut step = READ_BYTES_MIN;
         while at < bytes && reached < offsets.end {
             let piece = read(at..bytes.min(at + step)).await?;
             if piece.is_empty() {

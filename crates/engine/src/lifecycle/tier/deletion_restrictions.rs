@@ -36,7 +36,8 @@ pub(crate) fn set_from_local_records(
 ) {
     let claim = catalog.model().bucket_owner_claim();
     let read = owner_file::read(dir);
-    let (is_unreadable, owner) = (read.is_err(), read.ok().flatten());
+    let is_unreadable = read.is_err();
+    let owner = read.ok().flatten();
     let is_read_only = dir.root().join(READ_ONLY_FILE).exists();
     if !is_read_only && owner.as_ref().is_some_and(owns_no_bucket) {
         restrictions.set_backup();

@@ -43,7 +43,8 @@ impl Downloader {
         segment: &RemoteSegment,
         mut write: impl FnMut(&[u8], u64) -> Result<(), E>,
     ) -> Result<DownloadedSegment, E> {
-        let (running, len) = (Rc::clone(&self.active_download_refcount), segment.bytes);
+        let running = Rc::clone(&self.active_download_refcount);
+        let len = segment.bytes;
         let [key, index] =
             [FileKind::Log, FileKind::Index].map(|kind| segment.key(incarnation, kind));
         let index = found(store.get(&index).await)?.unzip().0;

@@ -43,7 +43,9 @@ impl LocalLog {
         incarnation: u64,
         journaled_batches: Vec<BatchHeader>,
     ) -> Result<LocalLog, IoError> {
-        let (path, mut segments, mut forks) = (dir.partition_dir(id), Vec::new(), Vec::new());
+        let path = dir.partition_dir(id);
+        let mut segments = Vec::new();
+        let mut forks = Vec::new();
         let mut gaps = Vec::new();
         for entry in list_dir(&path)?.iter().filter(|entry| entry.path().is_file()) {
             let name = entry.file_name().into_string().unwrap_or_default();
@@ -66,7 +68,8 @@ impl LocalLog {
             read_file_prefix(&path.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize)?;
         let manifest_copy =
             PublishedManifest::decode(&manifest_copy, incarnation).unwrap_or_default();
-        let (partition, end) = (id.partition, marked.max(segments.last().copied().unwrap_or(0)));
+        let partition = id.partition;
+        let end = marked.max(segments.last().copied().unwrap_or(0));
         let log = LocalLog {
             path,
             partition,

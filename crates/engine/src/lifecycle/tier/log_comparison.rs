@@ -91,7 +91,8 @@ impl LocalAndRemoteLogs<'_> {
                     ours
                 }
             };
-            let (offset, timestamp) = (ours.base_offset, ours.base_timestamp);
+            let offset = ours.base_offset;
+            let timestamp = ours.base_timestamp;
             let diverged = LogComparison::Diverged(Fork { offset, epoch: timestamp });
             let segment = self.remote.from(offset).first();
             let intact_segment = segment.filter(|segment| !segment.is_damaged);

@@ -67,7 +67,8 @@ pub(super) fn infer_topic_layout(
             Err(error) => Err(error),
         }
     })?;
-    let (mut layout, mut topics) = (InferredTopicLayout::default(), BTreeMap::new());
+    let mut layout = InferredTopicLayout::default();
+    let mut topics = BTreeMap::new();
     for (&incarnation, numbered) in incarnations.iter().zip(numbered) {
         let Some((number, offsets)) = numbered else {
             continue;

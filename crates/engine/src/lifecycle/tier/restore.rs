@@ -150,12 +150,14 @@ fn restore_into(path: &Path, tier: &Tier, access: BucketAccess) -> Result<Restor
     if ShardThread::is_current() {
         return Err(RestoreError::OnShard);
     }
-    let (dir, tier) = (DataDir::create(path)?, &tier.with_retries());
+    let dir = DataDir::create(path)?;
+    let tier = &tier.with_retries();
     refuse_if_not_empty(&dir)?;
     let _lock = DirLock::acquire(&dir)?;
     refuse_if_not_empty(&dir)?;
     let (remote, mut restored) = begin_restore(&dir, tier, access)?;
-    let (catalog, store) = (CatalogSnapshot::from_bucket_rows(&remote.rows)?, &*tier.store);
+    let catalog = CatalogSnapshot::from_bucket_rows(&remote.rows)?;
+    let store = &*tier.store;
     new_data_dir::prepare_for_restore(&dir, tier)?;
     for entry in list_dir(&dir.root().join(names::STREAMS_DIR))? {
         new_data_dir::remove_except_mount_points(&entry.path())?;
@@ -283,10 +285,8 @@ fn extend_catalog(
     remote: RemoteCatalog,
     mut generation_by_incarnation: BTreeMap<u64, u64>,
 ) -> Result<ExtendedCatalog, RestoreError> {
-    let (model, generation) = (
-        CatalogModel::from_bucket_rows(&remote.rows)?,
-        generation_by_incarnation.values().copied().fold(remote.generation, u64::max),
-    );
+    let model = CatalogModel::from_bucket_rows(&remote.rows)?;
+    let generation = generation_by_incarnation.values().copied().fold(remote.generation, u64::max);
     retain_incarnations_not_in_catalog(&mut generation_by_incarnation, &remote);
     let newer = Vec::from_iter(
         generation_by_incarnation
@@ -395,7 +395,8 @@ pub(super) fn partition_files(
     manifest: PublishedManifest,
     gaps: &[Range<u64>],
 ) -> Vec<(String, Vec<u8>)> {
-    let (start, end) = (manifest.start, manifest.end());
+    let start = manifest.start;
+    let end = manifest.end();
     let mut files = Snapshot::files_from_bucket(manifest, &entry.retention_and_groups.groups);
     let retained = gaps.iter().filter(|gap| start < gap.end && gap.end <= end);
     files.extend(retained.map(|gap| (gap_file_name(gap), Vec::new())));

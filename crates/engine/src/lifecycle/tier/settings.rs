@@ -171,7 +171,8 @@ impl Tier {
 
     /// Returns the settings with the default buffer sizes scaled down to fit the memory.
     fn config_scaled_to_memory(&self, memory_bytes: usize, shards: usize) -> TierConfig {
-        let (mut config, memory) = (self.config.clone(), memory_bytes / shards.max(1));
+        let mut config = self.config.clone();
+        let memory = memory_bytes / shards.max(1);
         let cache = (memory / 16).clamp(CACHE_BYTES_MIN, config.cache_bytes);
         config.cache_bytes = self.cache_bytes.unwrap_or(cache);
         if config.parts * config.part_bytes > memory / 8 {

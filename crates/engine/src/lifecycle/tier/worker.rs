@@ -124,7 +124,8 @@ impl TierWorker {
             return Ok(None);
         };
         catalog.enable_bucket_tombstones();
-        let (jobs, catalog_change_count) = (catalog.jobs(), Arc::clone(&catalog.change_count));
+        let jobs = catalog.jobs();
+        let catalog_change_count = Arc::clone(&catalog.change_count);
         let is_new = new_data_dir::mark_if_new(&dir, &catalog.model()).into();
         let (published_change_count, status) = Default::default();
         let state = Arc::new(WorkerState {
@@ -152,7 +153,8 @@ impl TierWorker {
         }
         let at_startup = state.restore_and_checksum_files();
         let view = LocalCatalogInBucketFormat::from_model(&catalog.model());
-        let ((stop, stopped), worker) = (oneshot::channel::<()>(), Arc::clone(&state));
+        let (stop, stopped) = oneshot::channel::<()>();
+        let worker = Arc::clone(&state);
         let run = move || {
             let work =
                 or(worker.monitor_disk_space_and_ownership_marker(), worker.run(view, at_startup));
@@ -180,7 +182,8 @@ impl TierWorker {
     }
 
     pub(crate) fn status(&self) -> TierStatus {
-        let (state, status) = (&self.state, *self.state.status());
+        let state = &self.state;
+        let status = *self.state.status();
         TierStatus {
             is_current: state.is_bucket_catalog_current(),
             is_fenced: state.bucket_ownership.is_fenced(),
@@ -223,7 +226,8 @@ impl WorkerState {
         job: impl FnOnce(&CatalogWriter) -> Result<T, CatalogError> + Clone + Send + 'static,
     ) -> Result<T, TierError> {
         let result = loop {
-            let ((done, result), job) = (oneshot::channel(), job.clone());
+            let (done, result) = oneshot::channel();
+            let job = job.clone();
             match self.jobs.submit(move |writer| drop(done.send(job(writer)))) {
                 Ok(()) => break result.recv().map_err(|_| TierError::Closed)?,
                 Err(CatalogQueueError::Busy) => thread::sleep(Duration::from_millis(1)),
@@ -236,8 +240,8 @@ impl WorkerState {
     }
 
     async fn run(&self, view: LocalCatalogInBucketFormat, at_startup: EmbedderFilesAtStartup) {
-        let (mut publisher, mut retry) =
-            (CatalogPublisher::new(self, view, at_startup).await, POLL_INTERVAL);
+        let mut publisher = CatalogPublisher::new(self, view, at_startup).await;
+        let mut retry = POLL_INTERVAL;
         loop {
             match boxed(publisher.publish_catalog_and_delete_due_objects()).await {
                 Err(TierError::Fenced | TierError::Occupied)

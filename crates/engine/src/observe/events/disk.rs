@@ -19,7 +19,8 @@ impl EventLogger {
         took: Duration,
         hung: bool,
     ) {
-        let (op, took_ms) = (op.name(), saturating_millis(took));
+        let op = op.name();
+        let took_ms = saturating_millis(took);
         emit!(self, "io_slow", "corelog::io", WARN,
             { shard, op, path = %path.display(), position, took_ms, hung, },
             "slow file operation");
@@ -33,7 +34,8 @@ impl EventLogger {
         position: Option<u64>,
         since: Duration,
     ) {
-        let (op, since_ms) = (op.name(), saturating_millis(since));
+        let op = op.name();
+        let since_ms = saturating_millis(since);
         emit!(self, "io_hangs", "corelog::io", ERROR,
             { shard, op, path = %path.display(), position, since_ms, },
             "file operation is hanging");

@@ -173,7 +173,8 @@ mod tests {
                 .or_else(|| call.strip_prefix("_for_partition!(self"))?;
             let call = &call[..call.find(");")?];
             let mut quoted = call.split('"').skip(1).step_by(2);
-            let (name, target) = (quoted.next()?, quoted.next()?);
+            let name = quoted.next()?;
+            let target = quoted.next()?;
             let level =
                 ["ERROR", "WARN", "INFO", "DEBUG"].into_iter().find(|l| call.contains(l))?;
             let fields = call.split_once('{')?.1.split_once('}')?.0;

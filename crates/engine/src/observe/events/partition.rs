@@ -21,7 +21,8 @@ impl EventLogger {
         report: &OpenReport,
         reopened: bool,
     ) {
-        let (row, bytes_read) = (report.row, report.bytes_read);
+        let row = report.row;
+        let bytes_read = report.bytes_read;
         if crate::observe::was_shut_down_cleanly(report) && !reopened {
             emit_for_partition!(self, shard, id, "partition_opened", "corelog::open", DEBUG,
                 { row, bytes_read, }, "partition opened after a clean shutdown");
@@ -40,8 +41,10 @@ impl EventLogger {
             );
             return;
         }
-        let (recovered_batches, cut_bytes) = (report.recovered_batches, report.cut_bytes);
-        let (rewritten_bytes, read_only) = (report.rewritten_bytes, report.read_only);
+        let recovered_batches = report.recovered_batches;
+        let cut_bytes = report.cut_bytes;
+        let rewritten_bytes = report.rewritten_bytes;
+        let read_only = report.read_only;
         emit_for_partition!(self, shard, id, "partition_recovered", "corelog::open", INFO,
             { reopened, row, recovered_batches, rewritten_bytes, cut_bytes, read_only,
               bytes_read, replayed_batches = report.replayed_batches, },

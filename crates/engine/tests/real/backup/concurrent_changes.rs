@@ -27,7 +27,8 @@ fn segment_path(dir: &Path, segment: u64) -> PathBuf {
 fn start_stalled_backup(client: &Client, dir: &Path) -> (Backup, BlockingFile) {
     let index = partition_dir(&dir.join("data"), PARTITION).join(index_file_name(0));
     until("the index", || index.exists(), |exists| *exists);
-    let (stall, backup) = (BlockingFile::replace(&index), client.backup(dir.join("backup")));
+    let stall = BlockingFile::replace(&index);
+    let backup = client.backup(dir.join("backup"));
     wait_until_copied(dir, 0);
     (backup, stall)
 }
@@ -106,7 +107,8 @@ fn a_hole_that_replication_adds_during_a_backup_makes_it_incomplete() {
 fn an_import_that_deletes_a_partition_does_not_wait_for_a_backup_and_fails_it() {
     let dir = fresh_dir("backup_imported");
     let (_engine, client) = open_replica(&dir.join("data"), 10);
-    let (catalog, empty) = (client.catalog(), builder(&dir.join("empty"), 1).open().unwrap());
+    let catalog = client.catalog();
+    let empty = builder(&dir.join("empty"), 1).open().unwrap();
     let (backup, stall) = start_stalled_backup(&client, &dir);
     catalog.import(catalog.export()).wait().unwrap();
     assert!(catalog.purge_topic(0, 0).wait().is_err(), "the backup continues");
@@ -121,7 +123,8 @@ fn an_import_that_deletes_a_partition_does_not_wait_for_a_backup_and_fails_it() 
 #[test]
 fn a_backup_does_not_copy_a_directory_that_replaces_one_of_its_own() {
     let dir = fresh_dir("backup_replaced");
-    let (streams, copy) = (dir.join("data/streams"), dir.join("copy"));
+    let streams = dir.join("data/streams");
+    let copy = dir.join("copy");
     let (_engine, client) = open_replica(&dir.join("data"), 10);
     corelog_testkit::copy_consistent_snapshot(&streams, &copy);
     let (backup, stall) = start_stalled_backup(&client, &dir);
@@ -199,7 +202,8 @@ fn only_a_state_machine_overtakes_a_backup_to_open_a_failed_partition() {
         open_replica(&data, 10).0.close_blocking().unwrap();
         let (_engine, client) = open_engine(builder(&data, 1).state_machine(is_state_machine));
         let (backup, stall) = start_stalled_backup(&client, &dir);
-        let (failed, obstacle) = (nth_partition(1), partition_dir(&data, nth_partition(1)));
+        let failed = nth_partition(1);
+        let obstacle = partition_dir(&data, nth_partition(1));
         fs::write(&obstacle, "in the way").unwrap();
         client.catalog().add_partitions(0, 0, 1).wait().unwrap_err();
         fs::remove_file(&obstacle).unwrap();

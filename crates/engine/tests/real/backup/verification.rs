@@ -35,7 +35,8 @@ fn a_backup_on_the_same_file_system_shares_no_file() {
 #[test]
 fn a_backup_names_flipped_bits_keeps_the_rest_and_fails() {
     let dir = fresh_dir("backup_flipped");
-    let (data, backup) = (dir.join("data"), dir.join("backup"));
+    let data = dir.join("data");
+    let backup = dir.join("backup");
     let (_engine, client) = open_three_segments(&data);
     for segment in [0, 8] {
         let file = File::options().write(true).open(segment_path(&data, segment)).unwrap();

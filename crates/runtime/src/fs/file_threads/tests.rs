@@ -12,7 +12,8 @@ fn submit_hanging_job(
     job_started: &mpsc::Sender<()>,
     end: &Arc<Mutex<mpsc::Receiver<()>>>,
 ) {
-    let (begun, end) = (job_started.clone(), Arc::clone(end));
+    let begun = job_started.clone();
+    let end = Arc::clone(end);
     let job = move || {
         begun.send(()).expect("the test waits for it");
         // One job blocks on the receiver, and all others block on the lock.
@@ -38,7 +39,8 @@ fn thread_count(ops: &FileThreadsHandle) -> usize {
 #[test]
 fn hung_jobs_do_not_block_others_and_extra_threads_exit_afterwards() {
     let (pool, ops) = FileThreads::start(2).expect("threads can be started");
-    let ((begun, began), (release, end)) = (mpsc::channel(), mpsc::channel());
+    let (begun, began) = mpsc::channel();
+    let (release, end) = mpsc::channel();
     let end = Arc::new(Mutex::new(end));
     for _ in 0..5 {
         submit_hanging_job(&ops, &begun, &end);
@@ -64,7 +66,8 @@ fn hung_jobs_do_not_block_others_and_extra_threads_exit_afterwards() {
 #[test]
 fn when_all_threads_hang_opens_are_refused_and_queued_jobs_survive() {
     let (pool, ops) = FileThreads::start(THREADS_MAX - 1).expect("threads can be started");
-    let ((begun, began), (release, end)) = (mpsc::channel(), mpsc::channel());
+    let (begun, began) = mpsc::channel();
+    let (release, end) = mpsc::channel();
     let end = Arc::new(Mutex::new(end));
     for _ in 0..THREADS_MAX {
         submit_hanging_job(&ops, &begun, &end);

@@ -78,10 +78,8 @@ fn bytes_are_copied_instead_of_leased_when_no_lease_slot_is_free() {
 fn a_buffer_counts_once_towards_the_lease_byte_limit_above_which_bytes_are_copied() {
     let alive = Rc::new(Cell::new(0));
     let leases = Leases::new(8, 100);
-    let (one, two) = (
-        new_drop_tracked_buffer(&alive, vec![1; 60]),
-        new_drop_tracked_buffer(&alive, vec![2; 60]),
-    );
+    let one = new_drop_tracked_buffer(&alive, vec![1; 60]);
+    let two = new_drop_tracked_buffer(&alive, vec![2; 60]);
     let first = leases.lend(&one, 0..60);
     let again = leases.lend(&one, 0..1);
     assert_eq!(leases.outstanding_bytes(), 60);
@@ -112,10 +110,8 @@ fn leases_outstanding_at_shutdown_are_leaked_and_stay_readable() {
     thread::spawn(|| {
         let alive = Rc::new(Cell::new(0));
         let leases = Leases::new(4, 1 << 20);
-        let (kept, returned) = (
-            new_drop_tracked_buffer(&alive, vec![5; 32]),
-            new_drop_tracked_buffer(&alive, vec![6; 32]),
-        );
+        let kept = new_drop_tracked_buffer(&alive, vec![5; 32]);
+        let returned = new_drop_tracked_buffer(&alive, vec![6; 32]);
         *OUTSTANDING_LEASE.lock().expect("no panic") = Some(leases.lend(&kept, 0..32));
         drop(leases.lend(&returned, 0..32));
         drop((kept, returned));

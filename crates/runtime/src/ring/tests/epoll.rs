@@ -102,7 +102,8 @@ fn each_readiness_wait_completes_separately_and_leaves_the_loop_idle() {
         let ended = Rc::new(Cell::new(0));
         let pipes: Vec<_> = (0..12).map(|_| rustix::pipe::pipe().unwrap()).collect();
         for (number, (reader, _)) in pipes.iter().enumerate() {
-            let (wait, ended) = (wait_until_readable(reader.as_fd()).unwrap(), Rc::clone(&ended));
+            let wait = wait_until_readable(reader.as_fd()).unwrap();
+            let ended = Rc::clone(&ended);
             spawn(async move {
                 wait.await;
                 ended.set(ended.get() | 1 << number);

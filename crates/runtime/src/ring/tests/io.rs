@@ -115,7 +115,8 @@ fn operations_beyond_the_ring_capacity_all_complete() {
     // The ring has 2 submission entries and 64 completion entries, 8 of them reserved, so at most
     // 56 operations are in flight.
     for pool in [0, 1 << 20] {
-        let (dir, executor) = (temp_dir(), executor_with_two_entry_ring(pool));
+        let dir = temp_dir();
+        let executor = executor_with_two_entry_ring(pool);
         executor.run(async {
             let file = Rc::new(File::from_test_fd(open(&dir.path().join("a"))).expect("adopted"));
             let write = |block: u64| {
@@ -329,7 +330,8 @@ fn io_makes_progress_while_another_task_is_always_ready() {
     let dir = temp_dir();
     run_on_new_executor(async {
         let ended = Rc::new(Cell::new(0));
-        let (file, theirs) = (open(&dir.path().join("a")), Rc::clone(&ended));
+        let file = open(&dir.path().join("a"));
+        let theirs = Rc::clone(&ended);
         spawn(async move {
             let file = File::from_test_fd(file).expect("adopted");
             let bytes = filled_buffer(BLOCK, 1);

@@ -17,10 +17,11 @@ fn a_cancelled_request_is_performed_unless_it_may_have_run() {
     ) {
         return;
     }
-    let (dir, executor) = (temp_dir(), executor());
+    let dir = temp_dir();
+    let executor = executor();
     let is_local = ["ext4", "xfs", "btrfs"].contains(&file_system_name(dir.path()).as_str());
-    let (on_disk, elsewhere) =
-        (open(&dir.path().join("a")), fs::File::open("/proc/self/status").unwrap());
+    let on_disk = open(&dir.path().join("a"));
+    let elsewhere = fs::File::open("/proc/self/status").unwrap();
     drop(dir);
     if getuid().is_root() {
         rustix::thread::set_thread_uid(Uid::from_raw(65_534)).unwrap();

@@ -108,7 +108,8 @@ fn no_wakeup_is_lost_between_two_executors() {
     ];
     for (rounds, spin, mode) in cases {
         let rounds = rounds * sample_or_full_size(1, 14);
-        let (a, b) = (Arc::new(AwaitableCounter::default()), Arc::new(AwaitableCounter::default()));
+        let a = Arc::new(AwaitableCounter::default());
+        let b = Arc::new(AwaitableCounter::default());
         let one = spawn_ping_pong_thread(rounds, 3, spin, (Arc::clone(&a), Arc::clone(&b)), mode);
         let two = spawn_ping_pong_thread(rounds, 7, spin, (Arc::clone(&b), Arc::clone(&a)), mode);
         b.increment();
@@ -143,7 +144,8 @@ fn a_million_remote_wakeups_of_many_tasks_all_arrive() {
     run_on_new_executor(async {
         let ended = Arc::new(AwaitableCounter::default());
         for signal in &signals {
-            let (signal, ended) = (Arc::clone(signal), Arc::clone(&ended));
+            let signal = Arc::clone(signal);
+            let ended = Arc::clone(&ended);
             spawn(async move {
                 for wanted in 1..=WAKEUPS_PER_TASK {
                     signal.wait_for_count(wanted).await;
@@ -162,7 +164,8 @@ fn remotely_woken_tasks_run_in_wakeup_order() {
     let seen = Rc::new(RefCell::new(Vec::new()));
     run_on_new_executor(async {
         for (number, signal) in signals.iter().enumerate() {
-            let (signal, seen) = (Arc::clone(signal), Rc::clone(&seen));
+            let signal = Arc::clone(signal);
+            let seen = Rc::clone(&seen);
             spawn(async move {
                 signal.wait_for_count(1).await;
                 seen.borrow_mut().push(number);
@@ -184,10 +187,12 @@ fn remotely_woken_tasks_run_in_wakeup_order() {
 #[test]
 fn a_remotely_woken_task_does_not_wait_for_all_local_tasks() {
     let signal = Arc::new(AwaitableCounter::default());
-    let (seen, theirs) = (Rc::new(Cell::new(None)), Arc::clone(&signal));
+    let seen = Rc::new(Cell::new(None));
+    let theirs = Arc::clone(&signal);
     let count = Rc::new(Cell::new(0));
     run_on_new_executor(async {
-        let (observed, before) = (Rc::clone(&seen), Rc::clone(&count));
+        let observed = Rc::clone(&seen);
+        let before = Rc::clone(&count);
         spawn(async move {
             theirs.wait_for_count(1).await;
             observed.set(Some(before.get()));
@@ -206,7 +211,8 @@ fn a_remotely_woken_task_does_not_wait_for_all_local_tasks() {
 
 #[test]
 fn a_busy_event_loop_receives_remote_wakeups() {
-    let (signal, (echo, echoed)) = (Arc::new(AwaitableCounter::default()), mpsc::channel());
+    let signal = Arc::new(AwaitableCounter::default());
+    let (echo, echoed) = mpsc::channel();
     let theirs = Arc::clone(&signal);
     let sender = thread::spawn(move || {
         for _ in 0..1_000 {
@@ -301,7 +307,8 @@ fn remote_wakeups_during_shutdown_do_not_leak_tasks() {
     for _ in 0..50 {
         let stop = Arc::new(AtomicBool::new(false));
         let signals: Vec<Arc<AwaitableCounter>> = (0..9).map(|_| Arc::default()).collect();
-        let (theirs, stopped) = (signals.clone(), Arc::clone(&stop));
+        let theirs = signals.clone();
+        let stopped = Arc::clone(&stop);
         let thread = thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
                 theirs.iter().for_each(|signal| signal.increment());
@@ -311,7 +318,8 @@ fn remote_wakeups_during_shutdown_do_not_leak_tasks() {
         let executor = executor();
         executor.run(async {
             for signal in &signals[1..] {
-                let (signal, held) = (Arc::clone(signal), Rc::clone(&held));
+                let signal = Arc::clone(signal);
+                let held = Rc::clone(&held);
                 spawn(async move {
                     for wanted in 0.. {
                         signal.wait_for_count(wanted).await;

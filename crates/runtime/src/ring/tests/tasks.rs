@@ -33,7 +33,8 @@ fn a_yielding_task_moves_to_the_back_of_the_queue() {
     let ended = Rc::new(Cell::new(0));
     run_on_new_executor(async {
         for name in ["a", "b", "c"] {
-            let (seen, ended) = (Rc::clone(&seen), Rc::clone(&ended));
+            let seen = Rc::clone(&seen);
+            let ended = Rc::clone(&ended);
             spawn(async move {
                 for _ in 0..3 {
                     seen.borrow_mut().push_str(name);
@@ -49,11 +50,13 @@ fn a_yielding_task_moves_to_the_back_of_the_queue() {
 
 #[test]
 fn a_task_woken_with_cross_thread_priority_runs_before_tasks_that_were_already_ready() {
-    let (ran, positions) = (Rc::new(Cell::new(0)), Rc::new(RefCell::new(Vec::new())));
+    let ran = Rc::new(Cell::new(0));
+    let positions = Rc::new(RefCell::new(Vec::new()));
     run_on_new_executor(async {
         let [prioritised, ordinary] = [(); 2].map(|()| {
             let (wake, woken) = oneshot::channel::<()>();
-            let (ran, positions) = (Rc::clone(&ran), Rc::clone(&positions));
+            let ran = Rc::clone(&ran);
+            let positions = Rc::clone(&positions);
             spawn(async move {
                 ran.set(ran.get() + 1);
                 woken.await.unwrap();

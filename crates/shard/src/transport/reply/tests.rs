@@ -40,7 +40,8 @@ fn peek_next_free_slot(table: &Arc<Table>) -> u32 {
 fn a_response_wakes_only_the_latest_waker_and_reading_it_frees_the_slot() {
     let table = Table::new(4, 100, None);
     let (mut call, reply) = start_call(&table);
-    let (first, last) = (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
+    let first = Arc::new(WakeCounter::default());
+    let last = Arc::new(WakeCounter::default());
     assert!(poll(&mut call, &Waker::from(Arc::clone(&first))).is_pending());
     assert!(poll(&mut call, &Waker::from(Arc::clone(&last))).is_pending());
     assert_eq!(table.budget().in_flight(), InFlight { requests: 1, bytes: 10 });
@@ -196,7 +197,8 @@ fn concurrent_calls_get_their_own_responses_and_free_their_slots() {
             });
         }
         for client in 0..3 {
-            let (table, send) = (&table, send.clone());
+            let table = &table;
+            let send = send.clone();
             scope.spawn(move || {
                 for n in 0..40_000 {
                     let (call, reply) = start_call(table);

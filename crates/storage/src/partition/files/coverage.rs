@@ -52,7 +52,8 @@ impl<P: Platform> LogFiles<P> {
     /// The evicted offsets that are known to have no object.
     pub(crate) fn evicted_offsets_missing_from_bucket(&self) -> Vec<Range<u64>> {
         let Some(remote) = &self.remote else { return Vec::new() };
-        let (manifest, local_start) = (remote.manifest.borrow(), self.local_start_offset());
+        let manifest = remote.manifest.borrow();
+        let local_start = self.local_start_offset();
         let starts = [manifest.start].into_iter().chain(manifest.segments.iter().map(|it| it.end));
         let last = remote.is_manifest_current().then_some(local_start);
         let ends = manifest.segments.iter().map(|it| it.base.min(local_start)).chain(last);
@@ -67,7 +68,8 @@ impl<P: Platform> LogFiles<P> {
         damaged: &BTreeSet<u64>,
     ) -> Vec<Range<u64>> {
         let Some(remote) = &self.remote else { return Vec::new() };
-        let (manifest, local_start) = (remote.manifest.borrow(), self.local_start_offset());
+        let manifest = remote.manifest.borrow();
+        let local_start = self.local_start_offset();
         let evicted = manifest.segments.iter().take_while(|it| it.base < local_start);
         let damaged_objects = evicted.filter(|it| it.is_damaged || damaged.contains(&it.base));
         damaged_objects

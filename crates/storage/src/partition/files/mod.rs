@@ -108,9 +108,10 @@ impl<P: Platform> LogFiles<P> {
     /// Returns the offset ranges that the bucket lacks and that no regular upload will fill.
     pub(super) fn offsets_missing_from_bucket(&self, damaged: DamagedObjects) -> Vec<Range<u64>> {
         let Some((_, remote)) = self.bucket() else { return Vec::new() };
-        let (manifest, suspects) =
-            (remote.manifest.borrow(), remote.damage_state_by_segment_offset.borrow());
-        let (mut holes, mut next) = (Vec::new(), manifest.start);
+        let manifest = remote.manifest.borrow();
+        let suspects = remote.damage_state_by_segment_offset.borrow();
+        let mut holes = Vec::new();
+        let mut next = manifest.start;
         for segment in &manifest.segments {
             holes.extend((next < segment.base).then_some(next..segment.base));
             if damaged == DamagedObjects::Missing
@@ -132,7 +133,8 @@ impl<P: Platform> LogFiles<P> {
     }
 
     pub(super) fn bucket_object_for_segment(&self, segment: RemoteSegment) -> SegmentObject {
-        let (incarnation, partition_id) = (self.location.incarnation, self.location.partition_id);
+        let incarnation = self.location.incarnation;
+        let partition_id = self.location.partition_id;
         SegmentObject { incarnation, partition_id, segment }
     }
 

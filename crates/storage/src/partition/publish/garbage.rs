@@ -27,8 +27,11 @@ const MAX_DELETES_PER_ROUND: usize = 256;
 
 impl<P: Platform> UploadRound<'_, P> {
     async fn scan_for_garbage(&mut self) -> Result<(), TierError> {
-        let (log, tier, remote) = (self.log, self.tier, self.remote);
-        let (generation, incarnation) = (self.writable_generation()?, log.location.incarnation);
+        let log = self.log;
+        let tier = self.tier;
+        let remote = self.remote;
+        let generation = self.writable_generation()?;
+        let incarnation = log.location.incarnation;
         self.state.accepted_losses_in_bucket = None;
         let listing = boxed(ObjectListing::load(&*tier.store, incarnation)).await?;
         let manifest = remote.manifest.borrow().clone();
@@ -108,11 +111,14 @@ impl<P: Platform> UploadRound<'_, P> {
         keys: Vec<String>,
         is_recorded: bool,
     ) -> Result<bool, TierError> {
-        let (tier, key) = (self.tier, garbage_key(self.log.location.incarnation));
+        let tier = self.tier;
+        let key = garbage_key(self.log.location.incarnation);
         let stored = if is_recorded { found(tier.store.get(&key).await)? } else { None };
         let stored = stored.and_then(|(bytes, _)| Garbage::decode(&bytes).ok());
         self.writable_generation()?;
-        let (garbage, count, now_us) = (&mut self.state.garbage, keys.len(), tier.now_us());
+        let garbage = &mut self.state.garbage;
+        let count = keys.len();
+        let now_us = tier.now_us();
         if garbage.keys.is_empty() {
             *garbage = stored.clone().unwrap_or_default();
         }
@@ -148,7 +154,8 @@ impl<P: Platform> UploadRound<'_, P> {
         &mut self,
         _: &DeletionPermit,
     ) -> Result<(), TierError> {
-        let (tier, garbage) = (self.tier, &self.state.garbage);
+        let tier = self.tier;
+        let garbage = &self.state.garbage;
         let grace = tier.config.delete_after;
         // If `bucket_manifest_state` is `None`, a manifest write has failed, and the manifest must
         // be read again first.

@@ -17,7 +17,8 @@ use crate::tier::schedule::TierJob;
 
 impl<P: Platform> Tiering<P> {
     pub(super) fn is_local_maintenance_due(&self) -> bool {
-        let (state, local_start) = (self.state(), self.remote.local_start_offset.get());
+        let state = self.state();
+        let local_start = self.remote.local_start_offset.get();
         (!state.has_checked_for_missing_files
             && self.log.segments.borrow().active_base_offset() > local_start)
             || state.manifest_copy_store_requests.is_pending()
@@ -87,7 +88,8 @@ impl<P: Platform> Tiering<P> {
     /// limit is zero if the disk is short of space and this segment is the next to be uploaded and
     /// evicted.
     fn age_limit_if_seal_due(&self) -> Option<Duration> {
-        let (log, active) = (&self.log, self.log.writer_view.appended_end());
+        let log = &self.log;
+        let active = self.log.writer_view.appended_end();
         if self.tier.ownership.pressure.should_seal(active.position, self.tier.now_us())
             && self.generation_if_writable().is_some()
             && self.remote.manifest.borrow().end() >= active.segment
@@ -118,7 +120,8 @@ impl<P: Platform> LogFiles<P> {
     /// local retention limits.
     pub(crate) fn local_retention_cutoff_offset(&self, limit: u64) -> Option<u64> {
         let (tier, remote) = self.bucket()?;
-        let (manifest, segments) = (remote.manifest.borrow(), self.segments.borrow());
+        let manifest = remote.manifest.borrow();
+        let segments = self.segments.borrow();
         // Segments whose local files are missing count towards the local size too, because a repair
         // would bring those files back.
         let missing =
@@ -131,7 +134,8 @@ impl<P: Platform> LogFiles<P> {
         };
         let mut local: u64 = spans().map(bytes).sum();
         let is_full = tier.ownership.pressure.should_evict(tier.now_us());
-        let (now_us, mut first) = (self.shared.platform().clock().settled_us(), None);
+        let now_us = self.shared.platform().clock().settled_us();
+        let mut first = None;
         for (base, end) in spans() {
             let is_missing = missing == Some(base);
             let remote = manifest.from(base).first().filter(|remote| {

@@ -64,8 +64,9 @@ impl<P: Platform> Tiering<P> {
             tier.platform.clock().monotonic_us(),
             is_start_unknown,
         ));
-        let ((publisher, active_bytes), log, repairer) =
-            (Default::default(), Rc::clone(log), repairer());
+        let (publisher, active_bytes) = Default::default();
+        let log = Rc::clone(log);
+        let repairer = repairer();
         let tiering = Rc::new(Self {
             log,
             repairer,
@@ -116,7 +117,8 @@ impl<P: Platform> Tiering<P> {
         }
         self.update_state_and_conditions(|state| state.is_request_waiting_for_bucket_probe = true);
         self.schedule_job_if_due(TierJob::FetchLogEndOffsetUrgently);
-        let (clock, tiering) = (self.tier.platform.clock(), Rc::downgrade(self));
+        let clock = self.tier.platform.clock();
+        let tiering = Rc::downgrade(self);
         let deadline = clock.sleep(self.state().time_until_startup_deadline(clock.monotonic_us()));
         self.tier.platform.spawn().spawn(async move {
             deadline.await;
@@ -150,8 +152,8 @@ impl<P: Platform> Tiering<P> {
 
     fn set_state_and_conditions(&self, state: PartitionTieringState) {
         self.state.set(state);
-        let (is_stale, now_us) =
-            (self.tier.ownership.is_data_dir_outdated(), self.tier.platform.clock().monotonic_us());
+        let is_stale = self.tier.ownership.is_data_dir_outdated();
+        let now_us = self.tier.platform.clock().monotonic_us();
         let is_current = self.remote.is_manifest_current();
         let conditions =
             state.conditions(self.role(), is_current, is_stale, self.log.is_fenced(), now_us);
@@ -239,7 +241,9 @@ impl<P: Platform> Tiering<P> {
     /// Reads the end offset of the bucket's log. A failing store is not reported here, because the
     /// upload rounds report it.
     async fn probe_bucket_end_offset(&self) -> Result<(), TierError> {
-        let (log, tier, began_us) = (&self.log, &self.tier, self.tier.now_us());
+        let log = &self.log;
+        let tier = &self.tier;
+        let began_us = self.tier.now_us();
         let read = async {
             for _ in 0..3 {
                 if let Ok(fetched) =
@@ -250,8 +254,8 @@ impl<P: Platform> Tiering<P> {
             }
             None
         };
-        let ((failed_us, took), mut end) =
-            (tier.failed_log_end_fetch_time_and_duration.get(), None);
+        let (failed_us, took) = tier.failed_log_end_fetch_time_and_duration.get();
+        let mut end = None;
         let is_needed = || self.state().needs_bucket_probe(self.role());
         if is_needed() && has_elapsed(took * FAILED_PROBE_BACKOFF_FACTOR, failed_us, began_us) {
             let read = run_with_deadline(tier.platform.clock().sleep(STARTUP_BUCKET_TIMEOUT), read);
@@ -340,7 +344,8 @@ impl<P: Platform> LogFiles<P> {
     /// consumer offsets from the copy of the bucket's manifest. A later loss of the offsets file
     /// then does not make retention wait for that bucket. After a failure, the next startup retries.
     pub(super) async fn stop_relying_on_offsets_in_bucket(&self) {
-        let (disk, place) = (self.shared.platform().disk(), &self.location);
+        let disk = self.shared.platform().disk();
+        let place = &self.location;
         if self.is_independent_of_bucket()
             && self.status.conditions().most_severe() == Condition::Serving
             && let Ok(Some(mut copy)) =
@@ -371,12 +376,15 @@ impl<P: Platform> TieredPartition for Tiering<P> {
     fn queue_due_jobs(self: Rc<Self>, stats: &mut TierStats) -> Liveness {
         // Keep the partition alive until this returns. Updating its conditions below may admit a
         // delayed append, whose acknowledgement callback may drop the last handle to the partition.
-        let (log, state, _host) = (&self.log, self.state(), self.log.partition());
+        let log = &self.log;
+        let state = self.state();
+        let _host = self.log.partition();
         if log.status.has_condition(Condition::Closed) {
             return Liveness::Closed;
         }
         {
-            let (manifest, segments) = (self.remote.manifest.borrow(), log.segments.borrow());
+            let manifest = self.remote.manifest.borrow();
+            let segments = log.segments.borrow();
             stats.remote_bytes +=
                 manifest.segments.iter().map(|segment| segment.bytes).sum::<u64>();
             stats.damaged_objects += self.repairer.damaged_object_count(&self.remote);

@@ -28,8 +28,8 @@ use crate::tier::deletion_permit::DeletionReason;
 impl<P: Platform> UploadRound<'_, P> {
     /// Processes every local file of an evicted segment, and returns the first error.
     pub(super) async fn process_files_of_evicted_segments(&mut self) -> Result<(), TierError> {
-        let (returned, mut result) =
-            (self.remote.evicted_segments_with_local_file.borrow().clone(), Ok(()));
+        let returned = self.remote.evicted_segments_with_local_file.borrow().clone();
+        let mut result = Ok(());
         // Newest first, so that each file's range ends where the next file begins.
         for base in returned.into_iter().rev() {
             result = result.and(boxed(self.process_file_of_evicted_segment(base)).await);
@@ -62,7 +62,8 @@ impl<P: Platform> UploadRound<'_, P> {
     }
 
     async fn process_file_of_evicted_segment(&mut self, base: u64) -> Result<(), TierError> {
-        let (log, remote) = (self.log, self.remote);
+        let log = self.log;
+        let remote = self.remote;
         let audited = async {
             // A scan can resume after damage only if it knows the file's exact end offset. But a
             // replica's file may span several objects, so the widest possible range is tried first.
@@ -214,7 +215,8 @@ impl<P: Platform> UploadRound<'_, P> {
         file: &SegmentAudit,
         listed: Option<(RemoteSegment, &SegmentAudit)>,
     ) -> Result<bool, TierError> {
-        let (log, Range { start: base, end }) = (self.log, offsets);
+        let log = self.log;
+        let Range { start: base, end } = offsets;
         let before = listed.and_then(|(_, object)| object.runs.last());
         let last_timestamp = self.max_timestamp_below(end).await?;
         // A replica never publishes a file that has no object to compare it with, because plausible
@@ -298,7 +300,8 @@ impl<P: Platform> UploadRound<'_, P> {
             None => earlier.map_or((0, 0), |it| (it.end, it.last_timestamp)),
         };
         let Some(run) = file.runs.last() else { return false };
-        let (end, last_us) = (run.offsets.end, run.last_header.base_timestamp);
+        let end = run.offsets.end;
+        let last_us = run.last_header.base_timestamp;
         let is_forked =
             |fork: &Fork| (from..end).contains(&fork.offset) || fork.excludes(end, last_us);
         from <= base

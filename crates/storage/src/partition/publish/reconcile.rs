@@ -130,11 +130,12 @@ impl<P: Platform> UploadRound<'_, P> {
         &self,
         stored: &RemoteManifest,
     ) -> Result<Vec<RemoteSegment>, TierError> {
-        let (log, remote) = (self.log, self.remote);
+        let log = self.log;
+        let remote = self.remote;
         let local = self.describe_local_log().await;
         if self.owner_generation.is_none() {
-            let (known, first) =
-                (remote.manifest.borrow(), log.segments.borrow().first_base_offset());
+            let known = remote.manifest.borrow();
+            let first = log.segments.borrow().first_base_offset();
             let mut merged = union_of_manifests(stored, &known);
             // This node does not own the bucket, whose owner may have different messages at the
             // same offsets. A segment that is known locally is therefore replaced only by a later
@@ -224,9 +225,10 @@ impl<P: Platform> UploadRound<'_, P> {
         manifest: &mut ManifestState,
         remote: Option<u64>,
     ) -> Result<(), TierError> {
-        let (log, tiering) = (self.log, self.tiering);
-        let (trimmed, durable) =
-            (log.writer_view.extent().start_offset, log.writer_view.durable_end());
+        let log = self.log;
+        let tiering = self.tiering;
+        let trimmed = log.writer_view.extent().start_offset;
+        let durable = log.writer_view.durable_end();
         let start =
             remote.unwrap_or(u64::MAX).min(manifest.bounds().local_start_offset).max(trimmed);
         log.commit_bounds(
@@ -243,7 +245,8 @@ impl<P: Platform> UploadRound<'_, P> {
     }
 
     pub(super) async fn describe_local_log(&self) -> LocalLog {
-        let (view, mut sealed) = (&self.log.view, boxed(self.log.local_sealed_segments()).await);
+        let view = &self.log.view;
+        let mut sealed = boxed(self.log.local_sealed_segments()).await;
         // A segment may have been sealed meanwhile.
         while sealed
             .last()

@@ -154,10 +154,8 @@ impl PartitionTieringState {
         is_fenced: bool,
         monotonic_us: u64,
     ) -> [(Condition, bool); 5] {
-        let (job, is_early) = (
-            self.job(TierJob::UpdateBucket),
-            !self.time_until_startup_deadline(monotonic_us).is_zero(),
-        );
+        let job = self.job(TierJob::UpdateBucket);
+        let is_early = !self.time_until_startup_deadline(monotonic_us).is_zero();
         // Whether the comparison with the bucket is still expected to happen. A slow or failing
         // local disk only delays it.
         let is_expected = if job.consecutive_failures == 0 {

@@ -98,7 +98,8 @@ impl<P: Platform> UploadRound<'_, P> {
         listing: &ObjectListing,
         all: &mut RemoteManifest,
     ) -> Result<(), TierError> {
-        let (log, store) = (self.log, &*self.tier.store);
+        let log = self.log;
+        let store = &*self.tier.store;
         let local = self.describe_local_log().await;
         // Drop the last entry if the local file extends beyond it. The local copy of the manifest
         // may be outdated, and recovery may since have appended to that segment.
@@ -223,7 +224,8 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let last_timestamp =
             file.last_timestamp.unwrap_or(self.log.writer_view.extent().last_timestamp);
-        let (first_offset, bytes) = (file.base_offset, file.bytes);
+        let first_offset = file.base_offset;
+        let bytes = file.bytes;
         let sealed = SealedSegment { first_offset, end_offset, bytes, last_timestamp };
         boxed(self.upload_segment(&sealed, self.writable_generation()?)).await.map(Some)
     }

@@ -60,7 +60,8 @@ impl Backoff {
         }
         let has_peers = repairer.has_peers();
         let damaged = if has_peers { DamagedObjects::Missing } else { DamagedObjects::Present };
-        let (mut due, files) = (log.offsets_missing_from_bucket(damaged), log.segments.borrow());
+        let mut due = log.offsets_missing_from_bucket(damaged);
+        let files = log.segments.borrow();
         let limit = log.visible_end_limit.get().min(log.checkpoints.stored_mark().segment);
         due.retain(|it| it.end <= limit && (has_peers || it.end > files.first_base_offset()));
         due
@@ -75,7 +76,8 @@ impl<P: Platform> UploadRound<'_, P> {
         if due.is_empty() {
             return Ok(());
         }
-        let (began_us, mut rewritten) = (self.tier.now_us(), 0);
+        let began_us = self.tier.now_us();
+        let mut rewritten = 0;
         for offsets in due {
             if rewritten < MAX_SEGMENTS_PER_ROUND && boxed(self.should_reupload(&offsets)).await? {
                 boxed(self.reupload_and_publish(offsets)).await?;
@@ -130,7 +132,8 @@ impl<P: Platform> UploadRound<'_, P> {
         &mut self,
         offsets: Range<u64>,
     ) -> Result<(), TierError> {
-        let (tier, mut objects) = (self.tier, Vec::new());
+        let tier = self.tier;
+        let mut objects = Vec::new();
         let last_earlier_attempt = tier.last_upload_attempt.get();
         self.state.is_garbage_scan_current = false;
         if let Err(error) = boxed(self.upload_range(offsets.clone(), &mut objects)).await {
@@ -162,7 +165,9 @@ impl<P: Platform> UploadRound<'_, P> {
         offsets: Range<u64>,
         objects: &mut Vec<RemoteSegment>,
     ) -> Result<(), TierError> {
-        let (log, tier, mut next) = (self.log, self.tier, offsets.start);
+        let log = self.log;
+        let tier = self.tier;
+        let mut next = offsets.start;
         let mut gap = GapFetcher::new(self.repairer, offsets.clone());
         while next < offsets.end {
             let _permit = tier.acquire_buffer_permit(TARGET_OBJECT_BYTES).await;
@@ -170,7 +175,9 @@ impl<P: Platform> UploadRound<'_, P> {
             // ends where it does.
             let end =
                 log.segments.borrow().next_base_offset(next).unwrap_or(u64::MAX).min(offsets.end);
-            let (base, mut bytes, mut last_timestamp) = (next, Vec::new(), 0);
+            let base = next;
+            let mut bytes = Vec::new();
+            let mut last_timestamp = 0;
             while next < end && bytes.len() < TARGET_OBJECT_BYTES {
                 self.writable_generation()?;
                 let batches = match self.read_local_or_bucket_batches(next).await? {
@@ -194,11 +201,12 @@ impl<P: Platform> UploadRound<'_, P> {
                     next = offsets_of(header).end;
                 }
             }
-            let (end, generation) = (next, self.writable_generation()?);
+            let end = next;
+            let generation = self.writable_generation()?;
             let segment =
                 RemoteSegment { base, end, generation, last_timestamp, ..Default::default() };
-            let (object, attempts) =
-                (log.bucket_object_for_segment(segment), &self.tiering.upload_attempts);
+            let object = log.bucket_object_for_segment(segment);
+            let attempts = &self.tiering.upload_attempts;
             objects.push(tier.upload_from_memory(object, bytes.into(), attempts).await?);
         }
         Ok(())

@@ -81,11 +81,13 @@ pub(super) struct BucketManifestState {
 impl<P: Platform> Tiering<P> {
     pub(super) fn is_upload_round_due(&self) -> bool {
         let Tiering { log, tier, remote, .. } = self;
-        let (publisher, state) = (self.publisher.borrow(), self.state());
+        let publisher = self.publisher.borrow();
+        let state = self.state();
         if self.generation_if_writable().is_none() {
             return remote.are_polls_waiting_for_manifest();
         }
-        let (known, segments) = (remote.manifest.borrow(), log.segments.borrow());
+        let known = remote.manifest.borrow();
+        let segments = log.segments.borrow();
         let Some(stored) = &publisher.bucket_manifest_state else {
             return segments.active_base_offset() > 0
                 || log.awaits_consumer_offset_restore.get()
@@ -141,8 +143,8 @@ impl<P: Platform> Tiering<P> {
 
     pub(super) async fn run_upload_round(self: &Rc<Self>) -> Result<(), TierError> {
         let Tiering { log, repairer, tier, remote, .. } = &**self;
-        let (generation, checks) =
-            (self.generation_if_writable(), self.state().bucket_manifest_reread_requests);
+        let generation = self.generation_if_writable();
+        let checks = self.state().bucket_manifest_reread_requests;
         if generation.is_none() && !remote.are_polls_waiting_for_manifest() {
             return Ok(());
         }
@@ -267,9 +269,11 @@ impl<P: Platform> UploadRound<'_, P> {
     /// Uploads the next sealed segments. The uploads before the first failure are added to
     /// `unpublished_uploads`. Those after it are kept for the next round.
     async fn upload_next_sealed_segments(&mut self) -> Result<(), TierError> {
-        let (log, generation) = (self.log, self.writable_generation()?);
+        let log = self.log;
+        let generation = self.writable_generation()?;
         let next = self.next_upload_offset();
-        let (mut sealed, mut bytes) = (boxed(self.log.local_sealed_segments()).await, 0);
+        let mut sealed = boxed(self.log.local_sealed_segments()).await;
+        let mut bytes = 0;
         // A replica's batches above the visible end may still be truncated.
         let visible = log.visible_end_limit.get();
         sealed.retain(|segment| segment.first_offset >= next && segment.end_offset <= visible);
@@ -296,7 +300,8 @@ impl<P: Platform> UploadRound<'_, P> {
             return Err(TierError::Closed);
         }
         let upload = async |sealed: &SealedSegment| {
-            let (base, end) = (sealed.first_offset, sealed.end_offset);
+            let base = sealed.first_offset;
+            let end = sealed.end_offset;
             let planned = RemoteSegment { base, end, generation, ..Default::default() };
             match self.tiering.upload_attempts.intact_upload(&planned) {
                 Some(uploaded) => Ok(uploaded),
@@ -322,7 +327,9 @@ impl<P: Platform> UploadRound<'_, P> {
         sealed: &SealedSegment,
         generation: u64,
     ) -> Result<RemoteSegment, TierError> {
-        let (log, tier, base) = (self.log, self.tier, sealed.first_offset);
+        let log = self.log;
+        let tier = self.tier;
+        let base = sealed.first_offset;
         let _permit = tier.acquire_upload_permit().await;
         let is_returned = self.remote.evicted_segments_with_local_file.borrow().contains(&base);
         let is_wanted = || {
@@ -344,13 +351,12 @@ impl<P: Platform> UploadRound<'_, P> {
             self.repairer.report_damage(base);
             return Err(TierError::Closed);
         }
-        let (end, last_timestamp) = (sealed.end_offset, sealed.last_timestamp);
+        let end = sealed.end_offset;
+        let last_timestamp = sealed.last_timestamp;
         let segment =
             RemoteSegment { base, end, generation, bytes, last_timestamp, ..Default::default() };
-        let (file, object) = (
-            file.map(|file| log.shared.scheduled_file(IoClass::Upload, file)),
-            log.bucket_object_for_segment(segment),
-        );
+        let file = file.map(|file| log.shared.scheduled_file(IoClass::Upload, file));
+        let object = log.bucket_object_for_segment(segment);
         let mut local = UploadSource {
             file,
             path: &path,
@@ -418,7 +424,9 @@ impl<P: Platform> UploadRound<'_, P> {
         offsets: Range<u64>,
         objects: Vec<RemoteSegment>,
     ) -> Result<(), TierError> {
-        let (log, tier, generation) = (self.log, self.tier, self.writable_generation()?);
+        let log = self.log;
+        let tier = self.tier;
+        let generation = self.writable_generation()?;
         let unread = || TierError::unavailable("the last write of the manifest has failed");
         let stored = self.state.bucket_manifest_state.take().ok_or_else(unread)?;
         let mut manifest = self.remote.manifest.borrow().clone();

@@ -64,13 +64,11 @@ impl<P: Platform> UploadRound<'_, P> {
         let tiering = self.tiering;
         let fresh = if canary::is_active(Canary::UncheckedEviction) { 0 } else { fresh };
         let Some(due) = tiering.evictable_end_offset(u64::MAX) else { return Ok(()) };
-        let (mut next, mut bytes) = (
-            tiering
-                .state()
-                .end_offset_verified_for_eviction
-                .max(tiering.remote.local_start_offset.get()),
-            0,
-        );
+        let mut next = tiering
+            .state()
+            .end_offset_verified_for_eviction
+            .max(tiering.remote.local_start_offset.get());
+        let mut bytes = 0;
         while next < due && bytes < MAX_BYTES_PER_ROUND {
             let segment = tiering.remote.manifest.borrow().from(next).first().copied();
             let segment = segment.filter(|segment| segment.base < due);
@@ -112,8 +110,9 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Checks the lost objects again, and clears the damage state of any that are intact again.
     async fn recheck_lost_objects(&mut self) -> Result<(), TierError> {
-        let (log, tier, suspects) =
-            (self.log, self.tier, &self.remote.damage_state_by_segment_offset);
+        let log = self.log;
+        let tier = self.tier;
+        let suspects = &self.remote.damage_state_by_segment_offset;
         let rechecks = &mut self.state.lost_object_checks;
         rechecks.corrupt_base_offsets.retain(|base| suspects.borrow().contains_key(base));
         let due = rechecks.segments_due_for_recheck(self.tiering);
@@ -155,9 +154,11 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Ensures that the bucket holds every batch of `segment` that is intact on the disk.
     async fn verify_and_repair_object(&mut self, segment: RemoteSegment) -> Result<(), TierError> {
-        let (log, tier, suspects) =
-            (self.log, self.tier, &self.remote.damage_state_by_segment_offset);
-        let (object, offsets) = (log.bucket_object_for_segment(segment), segment.base..segment.end);
+        let log = self.log;
+        let tier = self.tier;
+        let suspects = &self.remote.damage_state_by_segment_offset;
+        let object = log.bucket_object_for_segment(segment);
+        let offsets = segment.base..segment.end;
         let is_intact = tier.is_log_intact(object, &log.throttle_that_never_delays()).await?;
         if is_intact
             && tier.repair_index_if_damaged(object, &log.throttle_that_never_delays()).await?

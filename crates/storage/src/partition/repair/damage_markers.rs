@@ -69,8 +69,8 @@ impl<P: Platform> Repairer<P> {
     }
 
     async fn verify_segment(self: Rc<Self>, segment: u64) {
-        let (_repair_lock, _running) =
-            (self.log.shared.acquire_repair_lock().await, self.verification_tasks.begin_task());
+        let _repair_lock = self.log.shared.acquire_repair_lock().await;
+        let _running = self.verification_tasks.begin_task();
         if self.log.status.allows(Operation::LongRead)
             && let Err(error) = boxed(
                 self.report_segment_if_damaged(segment, &self.log.throttle_that_never_delays()),
@@ -139,8 +139,8 @@ impl<P: Platform> Repairer<P> {
     /// Returns the number of objects that are known to be damaged, or were evicted with a loss that
     /// has not been accepted.
     pub(crate) fn damaged_object_count(&self, remote: &RemoteLog) -> u64 {
-        let (known, suspects) =
-            (remote.manifest.borrow(), remote.damage_state_by_segment_offset.borrow());
+        let known = remote.manifest.borrow();
+        let suspects = remote.damage_state_by_segment_offset.borrow();
         let is_recorded = |base| self.state.borrow().damage_marker_offsets.contains(&base);
         let is_damaged = |segment: &&RemoteSegment| match suspects.get(&segment.base) {
             Some(known)
@@ -186,7 +186,8 @@ impl<P: Platform> Repairer<P> {
         if needed != recorded
             && !std::mem::replace(&mut self.state.borrow_mut().is_marker_update_scheduled, true)
         {
-            let (this, running) = (Rc::clone(self), self.damage_marker_tasks.begin_task());
+            let this = Rc::clone(self);
+            let running = self.damage_marker_tasks.begin_task();
             self.log.spawn(async move {
                 boxed(this.update_damage_markers()).await;
                 drop(running);

@@ -36,7 +36,8 @@ impl<P: Platform> Repairer<P> {
         else {
             return Ok(None);
         };
-        let (wanted, end) = (poll.wanted_offset(), poll.readable.end);
+        let wanted = poll.wanted_offset();
+        let end = poll.readable.end;
         let offset = wanted.unwrap_or(segment.min(resume.unwrap_or(end).saturating_sub(1)));
         let offsets = offset..resume.unwrap_or(end);
         let has_source = self.sources().next().is_some();
@@ -47,7 +48,8 @@ impl<P: Platform> Repairer<P> {
         if !has_source || offsets.is_empty() {
             return Ok(None);
         }
-        let (log, clock) = (&*self.log, self.log.shared.platform().clock());
+        let log = &*self.log;
+        let clock = self.log.shared.platform().clock();
         let attempt = async || {
             if wanted.is_none() {
                 if self.remote_log_if_published_up_to(offsets.end).is_none() {

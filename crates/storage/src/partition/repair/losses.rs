@@ -115,8 +115,8 @@ impl<P: Platform> Repairer<P> {
             LossQuery::AcceptEach(ranges) => (&ranges[..], true),
             LossQuery::Known | LossQuery::All => (std::slice::from_ref(&(0..u64::MAX)), false),
         };
-        let (wanted, reads_all) =
-            (clip_ranges(wanted, start..end).collect(), query != LossQuery::Known);
+        let wanted = clip_ranges(wanted, start..end).collect();
+        let reads_all = query != LossQuery::Known;
         let mut search = LossSearch {
             offsets_to_verify: wanted,
             verifies_all_segments: reads_all,
@@ -163,7 +163,8 @@ impl<P: Platform> Repairer<P> {
     /// Searches each segment that holds a wanted offset.
     async fn find_losses(self: &Rc<Self>, search: &mut LossSearch, end: u64) {
         let published = self.log.bucket().map_or(0, |(_, remote)| remote.manifest.borrow().end());
-        let (mut unchecked_end, mut next) = (published.max(self.log.local_start_offset()), 0);
+        let mut unchecked_end = published.max(self.log.local_start_offset());
+        let mut next = 0;
         while search.losses.len() < LOSSES_PER_SEARCH_MAX {
             let rest = self.log.clamp_to_retained_offsets(next..end);
             let Some(at) = clip_ranges(&search.offsets_to_verify, rest).map(|it| it.start).min()
@@ -251,7 +252,8 @@ impl<P: Platform> Repairer<P> {
         segment: u64,
         search: &mut LossSearch,
     ) -> LossSearchResult {
-        let (extent, earlier) = (self.log.segment_extent(segment), search.losses.len());
+        let extent = self.log.segment_extent(segment);
+        let earlier = search.losses.len();
         let offsets = extent.offsets.clone();
         let is_reported = self.state.borrow().reports_by_segment.contains_key(&segment);
         if !(search.verifies_all_segments
@@ -307,7 +309,8 @@ impl<P: Platform> Repairer<P> {
         at: u64,
         search: &mut LossSearch,
     ) -> LossSearchResult {
-        let (remote, listed) = (self.bucket()?.1, self.evicted_range_at(at).segment);
+        let remote = self.bucket()?.1;
+        let listed = self.evicted_range_at(at).segment;
         let is_suspect = |it: RemoteSegment| {
             it.is_damaged
                 || self.log.accepted_losses.overlaps(&(it.base..it.end))
@@ -400,7 +403,8 @@ impl<P: Platform> Repairer<P> {
         absent_from: Option<u64>,
         LossSearch { offsets_to_verify: wanted, losses, .. }: &mut LossSearch,
     ) {
-        let (mut gap, mut next) = (GapFetcher::new(self, lost.clone()), lost.start);
+        let mut gap = GapFetcher::new(self, lost.clone());
+        let mut next = lost.start;
         if absent_from.is_some() && self.log.base_offset_of_segment_containing(lost.start).is_none()
         {
             gap.restrict_to(SourceKind::Peers);
@@ -424,8 +428,10 @@ impl<P: Platform> Repairer<P> {
             tried.dedup();
             next = gap.next_available_offset_after(open.start).await.min(open.end);
             let is_uncertain = tried.iter().any(|it| matches!(it.1, SourceError::Unavailable(_)));
-            let (offsets, cause) = (open.start..next, cause.to_owned());
-            let (tried, is_returned) = (tried.iter().map(describe_source_failure).collect(), false);
+            let offsets = open.start..next;
+            let cause = cause.to_owned();
+            let tried = tried.iter().map(describe_source_failure).collect();
+            let is_returned = false;
             let loss = LostRange { offsets, cause, tried, is_uncertain, absent_from, is_returned };
             losses.push(loss);
         }

@@ -17,7 +17,8 @@ impl<P: Platform> Repairer<P> {
         if !self.has_peers() {
             return 0;
         }
-        let (state, segments) = (self.state.borrow(), self.log.segments.borrow());
+        let state = self.state.borrow();
+        let segments = self.log.segments.borrow();
         let messages =
             |segment| self.count_retained_offsets(self.log.segment_extent(segment).offsets);
         let mut missing = state.repairing_segment_and_messages_left.map_or(0, |(_, left)| left);

@@ -160,7 +160,8 @@ impl<P: Platform> Repairer<P> {
     /// restored batches at the end of the log, which the timestamp stored with the durable mark
     /// does not cover.
     fn raise_timestamp_floor_from_sealed_segments(&self) {
-        let (log, segments) = (&self.log, self.log.segments.borrow());
+        let log = &self.log;
+        let segments = self.log.segments.borrow();
         if log.shared.has_replicas()
             && segments.active_base_offset() > log.foreign_timestamps.end_offset()
             && let Some(last) =
@@ -272,7 +273,8 @@ impl<P: Platform> Repairer<P> {
     }
 
     async fn run(self: Rc<Self>) {
-        let (clock, mut backoff) = (self.log.shared.platform().clock(), RETRY_BACKOFF_MIN);
+        let clock = self.log.shared.platform().clock();
+        let mut backoff = RETRY_BACKOFF_MIN;
         let next = |from| {
             self.state
                 .borrow()
@@ -280,7 +282,8 @@ impl<P: Platform> Repairer<P> {
                 .filter(|_| self.log.is_maintenance_allowed())
         };
         loop {
-            let (mut from, mut wasted) = (0, Duration::ZERO);
+            let mut from = 0;
+            let mut wasted = Duration::ZERO;
             while let Some(segment) = next(from) {
                 wasted += boxed(self.attempt_repair(segment)).await;
                 from = from.max(segment + 1);
@@ -312,7 +315,8 @@ impl<P: Platform> Repairer<P> {
     /// attempt failed, and otherwise zero.
     async fn attempt_repair(self: &Rc<Self>, segment: u64) -> Duration {
         let log = &self.log;
-        let (_repair_lock, mut reading) = (log.shared.acquire_repair_lock().await, Duration::ZERO);
+        let _repair_lock = log.shared.acquire_repair_lock().await;
+        let mut reading = Duration::ZERO;
         let mut result = boxed(self.repair(segment, &mut reading)).await;
         self.state.borrow_mut().repairing_segment_and_messages_left = None;
         if let Err(RepairError::Source { offsets, .. }) = &result

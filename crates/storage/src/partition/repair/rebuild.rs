@@ -47,7 +47,8 @@ impl<P: Platform> Repairer<P> {
         } else if !self.try_reserve_disk_space(0) {
             return Err(RepairError::Postponed);
         }
-        let (began_us, extent) = (clock.now_us(), log.segment_extent(segment));
+        let began_us = clock.now_us();
+        let extent = log.segment_extent(segment);
         let offsets = extent.offsets.clone();
         let audit = boxed(log.audit_and_confirm_damage(IoClass::Repair, extent.clone())).await?;
         *read_duration = Duration::from_micros(clock.now_us().saturating_sub(began_us));
@@ -197,8 +198,8 @@ impl<P: Platform> Repairer<P> {
             log.dir.recreate(TEMPORARY_FILE, Open { write: true, ..Open::default() }).await?;
         drop(manifest_lock);
         let walk = Walk::new(log.location.partition_id, offsets.clone(), 0..u64::MAX, Vec::new());
-        let (file, summary) =
-            (log.shared.scheduled_file(IoClass::Repair, file), Summary::new(walk));
+        let file = log.shared.scheduled_file(IoClass::Repair, file);
+        let summary = Summary::new(walk);
         let output = ReplacementWriter {
             repairer: self,
             log,
@@ -285,7 +286,8 @@ impl<P: Platform> ReplacementWriter<'_, P> {
         offsets: Range<u64>,
         audit: &SegmentAudit,
     ) -> Result<Summary, RepairError> {
-        let (log, mut next) = (self.log, offsets.start);
+        let log = self.log;
+        let mut next = offsets.start;
         if audit.segment_len > 0 {
             self.reserve_space(audit.segment_len)?;
             self.file.allocate(align_up(audit.segment_len)).await?;
@@ -384,7 +386,8 @@ impl<P: Platform> ReplacementWriter<'_, P> {
     /// Writes the first `len` unwritten bytes, and pads the last block.
     async fn write_buffered(&mut self, len: usize) -> Result<(), IoError> {
         let at = self.summary.bytes - self.write_buffer.len() as u64;
-        let (bytes, path) = (self.write_buffer.drain(..len), self.log.dir.path(TEMPORARY_FILE));
+        let bytes = self.write_buffer.drain(..len);
+        let path = self.log.dir.path(TEMPORARY_FILE);
         boxed(write_padded(&self.log.shared, &self.file, &path, bytes.as_slice(), at)).await
     }
 }

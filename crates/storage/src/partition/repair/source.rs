@@ -189,9 +189,10 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
     /// gap. Sources do not report where a loss ends, so this samples and bisects. It can miss a few
     /// intact batches between two losses.
     pub(crate) async fn next_available_offset_after(&mut self, mut lost: u64) -> u64 {
-        let (end, mut step) = (self.gap_offsets.end, 1);
-        let (mut found, step_max) =
-            (end, end.saturating_sub(lost).div_ceil(PROBES_TO_FIND_END_OF_LOSS));
+        let end = self.gap_offsets.end;
+        let mut step = 1;
+        let mut found = end;
+        let step_max = end.saturating_sub(lost).div_ceil(PROBES_TO_FIND_END_OF_LOSS);
         while lost + 1 < found && self.log.is_maintenance_allowed() {
             let offset =
                 if found < end { lost.midpoint(found) } else { (end - 1).min(lost + step) };

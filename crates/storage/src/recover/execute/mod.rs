@@ -239,7 +239,8 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
     }
 
     async fn quarantine_segment(&mut self, segment: u64, used_bytes: u64) -> Result<(), IoError> {
-        let (dir, name) = (self.dir, segment_file_name(segment));
+        let dir = self.dir;
+        let name = segment_file_name(segment);
         let file = dir.open_and_lock_segment(segment).await?;
         if used_bytes > 0 && !file.is_linked().await? {
             set_len_and_sync(&file, used_bytes).await?;
@@ -261,7 +262,8 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
     }
 
     async fn truncate_segment(&self, end: Mark, must_copy: bool) -> Result<(), IoError> {
-        let (dir, name) = (self.dir, index_file_name(end.segment));
+        let dir = self.dir;
+        let name = index_file_name(end.segment);
         let mut index = DirReader::new(dir).load_index(end.segment, self.config.index_step).await;
         index.truncate_at(end.position);
         // Remove the index durably first. Otherwise entries beyond the truncation point could

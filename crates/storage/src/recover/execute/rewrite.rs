@@ -118,8 +118,8 @@ impl<'a, P: Platform> SegmentRewriter<'a, P> {
     /// Writes the remaining buffered bytes. If the file's length `len` extends beyond them, the
     /// last block is first filled up with the file's existing bytes.
     async fn finish(&mut self, len: u64) -> Result<(), IoError> {
-        let (end, filled) =
-            (self.write_position + self.write_buffer.len() as u64, self.write_buffer.len() % BLOCK);
+        let end = self.write_position + self.write_buffer.len() as u64;
+        let filled = self.write_buffer.len() % BLOCK;
         if filled > 0 && len > end {
             let block = self.read_block_twice_and_compare(align_down(end)).await?;
             self.write_buffer.extend_from_slice(&block[filled..]);
@@ -129,7 +129,8 @@ impl<'a, P: Platform> SegmentRewriter<'a, P> {
 
     /// Writes the first `len` unwritten bytes.
     async fn write_buffered(&mut self, len: usize) -> Result<(), IoError> {
-        let (bytes, at) = (self.write_buffer.drain(..len), self.write_position);
+        let bytes = self.write_buffer.drain(..len);
+        let at = self.write_position;
         self.write_position += len as u64;
         boxed(write_padded(&self.dir.shared, &*self.file, &self.path, bytes.as_slice(), at)).await
     }

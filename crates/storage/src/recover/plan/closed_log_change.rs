@@ -51,10 +51,8 @@ impl ClosedLogChange {
         is_tiered: bool,
     ) -> Vec<RecoveryStep> {
         let mut steps = Vec::from_iter(directory::steps_for_interrupted_repairs(survey));
-        let (begin, finish) = (
-            RecoveryStep::CreateEmptyFile(TRUNCATE_INTENT_FILE.to_owned()),
-            RecoveryStep::Remove(TRUNCATE_INTENT_FILE.to_owned()),
-        );
+        let begin = RecoveryStep::CreateEmptyFile(TRUNCATE_INTENT_FILE.to_owned());
+        let finish = RecoveryStep::Remove(TRUNCATE_INTENT_FILE.to_owned());
         let truncate = |bounds: ManifestBounds, end| {
             truncation_steps(survey, &survey.segment_first_offsets, bounds.ending_at(end))
         };
@@ -194,7 +192,8 @@ pub(in crate::recover) fn plan_pending_truncation_or_bucket_reconciliation(
     outcome: &PlannedLogState,
     report: &mut OpenReport,
 ) -> Option<Vec<RecoveryStep>> {
-    let (mut bounds, end) = (outcome.bounds, outcome.bounds.durable_mark);
+    let mut bounds = outcome.bounds;
+    let end = outcome.bounds.durable_mark;
     if survey.has_truncate_or_copy_intent_file
         && !std::mem::replace(&mut context.progress.has_truncated, true)
     {
@@ -212,7 +211,8 @@ pub(in crate::recover) fn plan_pending_truncation_or_bucket_reconciliation(
     // because the leader decides where their log ends.
     let remote =
         survey.dir_metadata.bucket_manifest_copy.as_ref().filter(|_| !context.is_replica)?;
-    let (is_behind, mut steps) = (end.next_offset < remote.end(), Vec::new());
+    let is_behind = end.next_offset < remote.end();
+    let mut steps = Vec::new();
     if !(is_behind || bounds.start_offset < remote.start)
         || std::mem::replace(&mut context.progress.has_reconciled_with_bucket, true)
     {

@@ -147,7 +147,8 @@ pub(super) fn steps_for_interrupted_repairs(
 /// Starting from an outdated mark, the walk would stop at an evicted segment and discard the files
 /// after it.
 fn bounds_with_mark_after_uploaded_segments(survey: &DirSurvey) -> Option<ManifestBounds> {
-    let (bounds, remote) = (survey.bounds?, survey.dir_metadata.bucket_manifest_copy.as_ref()?);
+    let bounds = survey.bounds?;
+    let remote = survey.dir_metadata.bucket_manifest_copy.as_ref()?;
     let later = *survey.segment_first_offsets.iter().find(|segment| **segment >= remote.end())?;
     let mut needed = remote
         .from(bounds.durable_mark.segment)

@@ -57,10 +57,8 @@ pub(super) fn journaled_batches_in_damaged_range(
     if walked.is_proven_synced() {
         return Ok(Vec::new());
     }
-    let (from, to) = (
-        walked.intact_end.next_offset,
-        walked.lowest_possible_end.max_with(walked.highest_possible_end).next_offset,
-    );
+    let from = walked.intact_end.next_offset;
+    let to = walked.lowest_possible_end.max_with(walked.highest_possible_end).next_offset;
     let is_skipped = |entry: &&BacklogEntry| {
         !entry.bytes.is_empty() && entry.end_offset() > from && entry.base_offset < to
     };
@@ -93,7 +91,8 @@ fn journal_copies_of_unsynced_batches(
     from: Mark,
     end: Mark,
 ) -> Vec<BacklogEntry> {
-    let (mut next, mut last_us) = (from.next_offset, from.last_timestamp);
+    let mut next = from.next_offset;
+    let mut last_us = from.last_timestamp;
     let continues = |entry: &&BacklogEntry| {
         let is_next = entry.base_offset == next && entry.base_timestamp > last_us;
         (next, last_us) = (entry.end_offset(), entry.base_timestamp);
@@ -141,11 +140,13 @@ impl ReplayPlan {
         torn_at.inspect(|offset| mark_possibly_torn_from(&mut entries, *offset));
         let copies = unsynced_from
             .map_or_else(Vec::new, |from| journal_copies_of_unsynced_batches(&entries, from, end));
-        let (mut runs, mut unreplayed, mut lost) =
-            (Vec::new(), Vec::new(), Vec::<Range<u64>>::new());
+        let mut runs = Vec::new();
+        let mut unreplayed = Vec::new();
+        let mut lost = Vec::<Range<u64>>::new();
         let mut run = ConsecutiveBatches { start_offset: end.next_offset, entries: Vec::new() };
-        let (mut next, mut last_us, mut timestamp_floor_us) =
-            (run.start_offset, None, end.last_timestamp);
+        let mut next = run.start_offset;
+        let mut last_us = None;
+        let mut timestamp_floor_us = end.last_timestamp;
         for entry in entries {
             timestamp_floor_us = timestamp_floor_us.max(entry.base_timestamp);
             let is_intact = !entry.bytes.is_empty();

@@ -32,7 +32,8 @@ pub(in crate::recover) fn plan_log_creation(
         survey.bounds.is_none() && survey.segment_first_offsets.len() <= 1,
         "a new log replaces nothing"
     );
-    let (stop, position) = (WalkStopReason::MissingFile, StopPosition::NoManifest);
+    let stop = WalkStopReason::MissingFile;
+    let position = StopPosition::NoManifest;
     let row = find_rule(TailFacts {
         stop_reason: stop,
         position,
@@ -60,7 +61,8 @@ pub(in crate::recover) fn plan_restore_from_journal(
     context: &RecoveryContext<'_>,
     walked: &TailWalkResult,
 ) -> Option<Vec<RecoveryStep>> {
-    let (Mark { position, next_offset: offset, .. }, len) = (walked.intact_end, walked.file_len);
+    let Mark { position, next_offset: offset, .. } = walked.intact_end;
+    let len = walked.file_len;
     let is_possible = walked.rule().action == RecoveryAction::Truncate
         && !walked.is_hard_linked
         && find_segment_with_newer_format(walked).is_none();
@@ -92,7 +94,8 @@ pub(in crate::recover) fn plan_tail_recovery(
         (report.row, report.why, report.recovered_batches) =
             (row.name, row.reason, walked.batches_above_mark);
     }
-    let (action, has_space) = (row.action, context.disk_writability == DiskWritability::Writable);
+    let action = row.action;
+    let has_space = context.disk_writability == DiskWritability::Writable;
     let mut plan = TailPlanner {
         context,
         survey,
@@ -160,7 +163,9 @@ impl TailPlanner<'_> {
     /// Truncates the log where the walk stopped, and quarantines or removes the later files.
     fn plan_log_end_at_walk_stop(&mut self) -> PlannedLogState {
         let TailPlanner { context, survey, tail_walk: walked, .. } = *self;
-        let (end, rest, mark) = (walked.intact_end, walked.rest_of_file, survey.durable_mark());
+        let end = walked.intact_end;
+        let rest = walked.rest_of_file;
+        let mark = survey.durable_mark();
         assert!(
             mark.is_none_or(|it| (it.segment, it.position) <= (end.segment, end.position)),
             "synced bytes are never truncated"
@@ -192,8 +197,8 @@ impl TailPlanner<'_> {
             }
         }));
         if self.action == RecoveryAction::Truncate {
-            let (segment, stem) =
-                (end.segment, names::truncated_tail_stem(end.segment, end.position));
+            let segment = end.segment;
+            let stem = names::truncated_tail_stem(end.segment, end.position);
             self.steps.extend(
                 (rest.end_bound.is_some() || rest.has_implausible_offsets).then_some(
                     RecoveryStep::QuarantineRange { segment, file_stem: stem, byte_range: range },
@@ -270,10 +275,8 @@ impl TailPlanner<'_> {
         report: &mut OpenReport,
     ) -> Result<PlannedLogState, OpenError> {
         let TailPlanner { context, survey, tail_walk: walked, .. } = *self;
-        let (at, damage) = (
-            walked.lowest_possible_end.max_with(walked.highest_possible_end).next_offset,
-            remaining_damage(walked),
-        );
+        let at = walked.lowest_possible_end.max_with(walked.highest_possible_end).next_offset;
+        let damage = remaining_damage(walked);
         if context.disk_writability < DiskWritability::FullAndOverwritesFail {
             self.steps.extend(
                 damage.iter().filter_map(OpenDamage::offset).map(RecoveryStep::RecordDamage),
@@ -346,7 +349,8 @@ impl TailPlanner<'_> {
     /// An upper bound on the timestamps before a new segment. An unreadable batch may have any
     /// timestamp up to now.
     fn timestamp_upper_bound(&self) -> u64 {
-        let (context, known) = (self.context, self.tail_walk.lowest_possible_end.last_timestamp);
+        let context = self.context;
+        let known = self.tail_walk.lowest_possible_end.last_timestamp;
         let plausible = known.max(context.now_us).saturating_add(PLAUSIBLE_CLOCK_JUMP_MAX_US);
         let found = Some(self.tail_walk.highest_possible_end.last_timestamp)
             .filter(|found| *found <= plausible)
@@ -363,7 +367,8 @@ impl TailPlanner<'_> {
     /// Rewrites the batches that may not be durable, and syncs the other segments that the mark
     /// will move past. Returns the resulting length of the active file.
     fn plan_rewrites_and_syncs(&mut self) -> u64 {
-        let (walked, mut active_len) = (self.tail_walk, self.tail_walk.file_len);
+        let walked = self.tail_walk;
+        let mut active_len = self.tail_walk.file_len;
         let tail =
             if walked.is_proven_synced() { walked.trailing_valid_batches() } else { Vec::new() };
         for batches in walked.unsynced.iter().chain(&tail) {

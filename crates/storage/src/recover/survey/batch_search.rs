@@ -121,7 +121,8 @@ pub(super) async fn search_later_file<F: File>(
     partition: u32,
     segment: u64,
 ) -> Result<LaterSegmentFile, IoError> {
-    let (len, start) = (file.len().await?, empty_segment_mark(segment, 0));
+    let len = file.len().await?;
+    let start = empty_segment_mark(segment, 0);
     let search = BatchSearch::new(Rc::new(file), partition, start, len.min(SEGMENT_FILE_BYTES_MAX));
     let mut search_result = boxed(search.run(start)).await?;
     if len > SEGMENT_FILE_BYTES_MAX {
@@ -153,7 +154,8 @@ pub(super) struct BatchSearch<F: File> {
 impl<F: File> BatchSearch<F> {
     pub(super) fn new(file: Rc<F>, partition_id: u32, start: Mark, end: u64) -> Self {
         let budgets = std::array::repeat(SearchBudget::of_file(end - start.position));
-        let (partition_id, result) = (partition_id.into(), BatchSearchResult::default());
+        let partition_id = partition_id.into();
+        let result = BatchSearchResult::default();
         BatchSearch {
             file,
             partition_id,
@@ -170,7 +172,8 @@ impl<F: File> BatchSearch<F> {
     /// be searched, the offsets that they could hold are counted from there.
     pub(super) async fn run(mut self, known: Mark) -> Result<BatchSearchResult, IoError> {
         // `ahead` is the number of blocks to read beyond the current one.
-        let (mut at, mut ahead) = (self.start.position, READ_AHEAD_BLOCKS);
+        let mut at = self.start.position;
+        let mut ahead = READ_AHEAD_BLOCKS;
         while at < self.end_position {
             let end = align_up((at + ahead * BLOCK as u64).max(at + 1)).min(self.end_position);
             let start = align_down(at);
@@ -232,10 +235,11 @@ impl<F: File> BatchSearch<F> {
         at: u64,
         header: BatchHeader,
     ) -> Result<Option<u64>, IoError> {
-        let (skipped, next_offset) =
-            (at - self.last_trusted_batch_end.position, self.last_trusted_batch_end.next_offset);
+        let skipped = at - self.last_trusted_batch_end.position;
+        let next_offset = self.last_trusted_batch_end.next_offset;
         let anchor = Anchor { partition_id: self.partition_id, next_offset };
-        let (class, is_certain) = (anchor.classify(&header, skipped), !may_be_payload(skipped));
+        let class = anchor.classify(&header, skipped);
+        let is_certain = !may_be_payload(skipped);
         let is_implausible = !is_certain && class == Continuity::OutOfReach;
         if class == Continuity::OtherPartition
             || (!is_certain && header.base_offset < self.start.next_offset)
@@ -247,10 +251,9 @@ impl<F: File> BatchSearch<F> {
         }
         let run = self.verify_consecutive_batches(at).await?;
         self.first_unreadable_batch = self.first_unreadable_batch.or(run.first_unreadable_position);
-        let (found, budget) = (
-            &mut self.result,
-            &mut self.plausible_and_implausible_candidate_budgets[usize::from(is_implausible)],
-        );
+        let found = &mut self.result;
+        let budget =
+            &mut self.plausible_and_implausible_candidate_budgets[usize::from(is_implausible)];
         found.bytes_read += run.bytes_read;
         if run.end_bound.is_none() {
             budget.charge(run.bytes_read);

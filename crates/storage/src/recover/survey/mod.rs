@@ -97,7 +97,8 @@ impl DirSurvey {
         dir: &DirReader<'_, P>,
         disk_writability: DiskWritability,
     ) -> Result<(DirSurvey, Option<ManifestState>), OpenError> {
-        let (location, mut survey) = (dir.location, DirSurvey::default());
+        let location = dir.location;
+        let mut survey = DirSurvey::default();
         let Some(names) = found(dir.list(&location.dir).await)? else {
             if location.dir == location.root {
                 return Err(OpenError::Missing { dir: location.dir.clone() });

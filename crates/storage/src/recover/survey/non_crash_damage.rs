@@ -35,8 +35,8 @@ pub(super) async fn find_non_crash_damage<F: File>(
     if survey.durable_mark().is_none() {
         return Ok(None);
     }
-    let (position, is_aligned) =
-        (walked.intact_end.position, walked.file_len.is_multiple_of(SECTOR_BYTES as u64));
+    let position = walked.intact_end.position;
+    let is_aligned = walked.file_len.is_multiple_of(SECTOR_BYTES as u64);
     let stored = walked.file_len.saturating_sub(position);
     // Recovery truncates in two steps, and the first leaves one byte of the old tail. A crash
     // therefore explains such a stub, and also zeros after it, which an interrupted rewrite may

@@ -71,7 +71,8 @@ impl DirSurvey {
         };
         let hint = dir.load_index(segment, index_step).await.entry_at_or_below_offset(offset);
         let Some(file) = found(dir.open(&self.file_name(segment)).await)? else { return Ok(None) };
-        let (len, file) = (file.len().await?, Rc::new(file));
+        let len = file.len().await?;
+        let file = Rc::new(file);
         let reached = find_batch_with_last_offset(
             &file,
             len,

@@ -97,7 +97,8 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
     &RecoveryContext { config, journaled, is_replica, disk_writability: space, .. }: &RecoveryContext<'_>,
     survey: &DirSurvey,
 ) -> Result<(TailWalkResult, Option<Rc<FileOf<P>>>), IoError> {
-    let (mut walked, mut file) = (TailWalkResult::new(survey), None);
+    let mut walked = TailWalkResult::new(survey);
+    let mut file = None;
     for &segment in &survey.segment_first_offsets[walked.kept_segments.len()..] {
         // Walking into a segment implies that the previous one is durable. That holds for an empty
         // file created by a segment roll, but not for one left by an interrupted truncation.
@@ -259,7 +260,8 @@ impl TailWalkResult {
     /// Returns the valid batches after `intact_end` that continue without a break to the end of the
     /// last file.
     pub(crate) fn trailing_valid_batches(&self) -> Vec<UnsyncedBatches> {
-        let (mut tail, mut end) = (Vec::new(), None);
+        let mut tail = Vec::new();
+        let mut end = None;
         for file in self.files_from_stop_position() {
             let BatchSearchResult {
                 last_valid_run_start_position_and_offset: last_run,
@@ -425,8 +427,8 @@ impl TailWalkResult {
                     why, is_below_durable_mark: below_mark, ..
                 })) => break (why, below_mark),
             };
-            let (position, BatchHeader { base_offset, base_timestamp, .. }) =
-                (found.position, found.header);
+            let position = found.position;
+            let BatchHeader { base_offset, base_timestamp, .. } = found.header;
             if mark.is_some() && position >= durable_to && found.findings.time_went_back {
                 break (
                     mismatch_error(

@@ -84,7 +84,8 @@ impl DemandMeter {
 pub(super) fn fair_level(demands: impl Iterator<Item = Demand> + Clone, budget: usize) -> usize {
     let mut level = 0;
     loop {
-        let (mut met_cost, mut unmet_weight) = (0, 0);
+        let mut met_cost = 0;
+        let mut unmet_weight = 0;
         for demand in demands.clone() {
             match demand.allowance_at(level) == demand.cost {
                 true => met_cost += demand.cost,

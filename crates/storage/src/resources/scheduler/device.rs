@@ -290,7 +290,8 @@ impl SharedDeviceState {
     /// Leaves out old completions from an early report. When the load changes, many shards report
     /// early at once, and their old completions would make the device look much faster than it is.
     fn sample_for_current_round(&self, report: &ShardReport) -> CompletionSample {
-        let (completed, began_us) = (&report.completed, self.estimator.current_round_began_at_us);
+        let completed = &report.completed;
+        let began_us = self.estimator.current_round_began_at_us;
         let usual_delay_us =
             if self.has_allowances() { SLOW_REQUEST_REPORT_INTERVAL_US } else { 0 };
         if !report.had_allowance
@@ -391,7 +392,8 @@ impl SharedDeviceState {
 
     /// Gives each shard an allowance, or makes the shards take turns if the budget is too small.
     fn divide_budget(&mut self, now_us: u64, woken: &mut Vec<Waker>) {
-        let (budget, total_max) = (self.budget(), self.total_demand_max(now_us));
+        let budget = self.budget();
+        let total_max = self.total_demand_max(now_us);
         let meets_all_demands = |shards: &[ShardUsage]| {
             let mut costs = shards.iter().map(|shard| shard.demand.cost);
             costs.clone().sum::<usize>() <= total_max && costs.all(|cost| cost <= budget)

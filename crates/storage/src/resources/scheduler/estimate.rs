@@ -261,7 +261,8 @@ impl DeviceEstimator {
     }
 
     pub(super) fn end_measurement_round(&mut self, active_shards: usize, now_us: u64) {
-        let (round, estimate) = (self.begin_measurement_round(now_us), &mut self.estimate);
+        let round = self.begin_measurement_round(now_us);
+        let estimate = &mut self.estimate;
         estimate.active_shards = active_shards.max(1);
         self.recent_rounds_with_budgets.rotate_right(1);
         self.recent_rounds_with_budgets[0].0 = round;

@@ -89,8 +89,8 @@ impl DeviceFlushes {
     pub(super) fn write_allowance(&self, now_us: u64) -> Option<u64> {
         let remaining_us = self.flush_deadline_us.load(Relaxed).saturating_sub(now_us);
         (remaining_us > 0).then(|| {
-            let (half, elapsed_us) =
-                (self.threshold_bytes() / 2, self.timeout_us().saturating_sub(remaining_us));
+            let half = self.threshold_bytes() / 2;
+            let elapsed_us = self.timeout_us().saturating_sub(remaining_us);
             (half + half * elapsed_us / self.target_us())
                 .saturating_sub(self.unflushed_bytes.load(Relaxed))
         })
@@ -110,8 +110,8 @@ impl DeviceFlushes {
     }
 
     pub(super) fn end_flush(&self, flush: MeasuredFlush, now_us: u64) {
-        let (took_us, threshold) =
-            (now_us.saturating_sub(flush.began_us).max(1), self.threshold_bytes());
+        let took_us = now_us.saturating_sub(flush.began_us).max(1);
+        let threshold = self.threshold_bytes();
         if threshold == THRESHOLD_BYTES_MIN {
             // The flush may also have covered the writes that were in flight when it began.
             self.small_flush_bytes.store(flush.bytes + self.unflushed_bytes.load(Relaxed), Relaxed);
@@ -133,8 +133,8 @@ impl DeviceFlushes {
 
     /// Extrapolates from this flush and the small one to a flush of no data.
     fn estimate_fixed_cost(&self, bytes: u64, took_us: u64) {
-        let (small_bytes, small_us) =
-            (self.small_flush_bytes.load(Relaxed), self.small_flush_us.load(Relaxed));
+        let small_bytes = self.small_flush_bytes.load(Relaxed);
+        let small_us = self.small_flush_us.load(Relaxed);
         let fixed_us = if 4 * bytes > 7 * small_bytes {
             let extra_us = took_us.saturating_sub(small_us);
             small_us.saturating_sub(extra_us.saturating_mul(small_bytes) / (bytes - small_bytes))

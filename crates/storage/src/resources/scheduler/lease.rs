@@ -189,7 +189,8 @@ impl BudgetLease {
         virtual_finish_time: u64,
         now_us: u64,
     ) -> bool {
-        let (cost, in_flight) = (request.cost(), self.in_flight_cost());
+        let cost = request.cost();
+        let in_flight = self.in_flight_cost();
         let bid = BudgetRequest { virtual_finish_time, cost };
         let exceeds_demand = in_flight + cost > self.demand.reported.cost;
         // A shard whose queue grows asks for more than it needs, so that it seldom has to ask.
@@ -305,7 +306,8 @@ impl BudgetLease {
             (None, 0)
         } else {
             self.cost_from_before_stall_check = 0;
-            let (shard, waker) = (self.shard_index, self.waker.as_ref());
+            let shard = self.shard_index;
+            let waker = self.waker.as_ref();
             let woken = &mut self.wakers_to_wake;
             (budget_request, device.request_and_claim_budget(shard, budget_request, waker, woken))
         };

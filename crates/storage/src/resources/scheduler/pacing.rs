@@ -61,8 +61,8 @@ impl<P: Platform> Shared<P> {
         let Some(rate) = self.device_capacity_per_shard().requests_per_second else {
             return flush_after;
         };
-        let (next_us, now_us) =
-            (&self.scheduler.pacing.next_write_allowed_at_us, self.monotonic_us());
+        let next_us = &self.scheduler.pacing.next_write_allowed_at_us;
+        let now_us = self.monotonic_us();
         // A heavy load is delayed less, so that pacing uses at most half of the allowed write
         // buffering.
         let held_max = self.max_buffered_bytes() as u64 / 2;
@@ -85,7 +85,8 @@ impl<P: Platform> Shared<P> {
 
     /// Accounts for a completed request's effect on the write cache and on the sync timer.
     pub(super) fn record_completed_request(&self, request: IoRequest) {
-        let (pacing, flushes) = (&self.scheduler.pacing, self.device_flushes());
+        let pacing = &self.scheduler.pacing;
+        let flushes = self.device_flushes();
         // Timed syncs store durable marks, which are metadata.
         if !matches!(request.class, IoClass::Metadata | IoClass::Scrub) {
             flushes.timed_syncs.record_other_request();

@@ -94,8 +94,10 @@ impl<P: Platform> Shared<P> {
     }
 
     async fn run_sync_timer(self, interval: Duration) {
-        let (timer, clock) = (&self.scheduler.sync_timer, self.platform().clock());
-        let (mut counted, mut earned) = (self.snapshot_counters(), 1.0);
+        let timer = &self.scheduler.sync_timer;
+        let clock = self.platform().clock();
+        let mut counted = self.snapshot_counters();
+        let mut earned = 1.0;
         while let Some(queued_us) = timer.logs.next_log_queued_at_us() {
             let now = self.snapshot_counters();
             earned += self.syncs_earned_between(std::mem::replace(&mut counted, now), now);
@@ -129,7 +131,8 @@ impl<P: Platform> Shared<P> {
 
     /// Syncs the next `size` logs concurrently, and waits for them unless they hang.
     async fn sync_group(&self, size: usize) {
-        let (logs, began_us) = (&self.scheduler.sync_timer.logs, self.monotonic_us());
+        let logs = &self.scheduler.sync_timer.logs;
+        let began_us = self.monotonic_us();
         let hung_syncs = logs.syncs_in_flight();
         (0..size).for_each(|_| logs.sync_next(began_us));
         let timeout = self.platform().clock().sleep(Duration::from_micros(GROUP_TIMEOUT_US));

@@ -48,7 +48,8 @@ struct Machine {
 
 impl Machine {
     fn new(shards: usize, speed: Speed) -> Machine {
-        let (sim, devices) = (Sim::new(1), Devices::default());
+        let sim = Sim::new(1);
+        let devices = Devices::default();
         let shard = |_| {
             Shared::with_devices(sim.platform().clone(), SharedLimits::default(), devices.clone())
         };
@@ -59,8 +60,10 @@ impl Machine {
     fn start(&self, shard: usize, load: Load) -> Rc<Observed> {
         let observed = Rc::<Observed>::default();
         for _ in 0..load.depth {
-            let (shared, observed) = (self.shards[shard].clone(), Rc::clone(&observed));
-            let (speed, busy_until_us) = (Rc::clone(&self.speed), Rc::clone(&self.busy_until_us));
+            let shared = self.shards[shard].clone();
+            let observed = Rc::clone(&observed);
+            let speed = Rc::clone(&self.speed);
+            let busy_until_us = Rc::clone(&self.busy_until_us);
             let first_pause_us = load.pause_us * shard as u64 / self.shards.len() as u64;
             self.sim.platform().spawn().spawn(async move {
                 let sleep = |us| shared.platform().clock().sleep(Duration::from_micros(us));
@@ -68,7 +71,8 @@ impl Machine {
                 loop {
                     let began_us = shared.monotonic_us();
                     let io = async || {
-                        let (speed, now_us) = (speed.get(), shared.monotonic_us());
+                        let speed = speed.get();
+                        let now_us = shared.monotonic_us();
                         let service_us = (load.bytes as u64 / speed.megabytes_per_second)
                             .max(1_000_000 / speed.requests_per_second);
                         busy_until_us.update(|until_us| until_us.max(now_us) + service_us);
@@ -149,7 +153,8 @@ fn allowances_keep_the_queue_short_and_share_a_saturated_device_by_weight() {
     };
     let loads: Vec<_> = (0..16).map(|shard| machine.start(shard, load(shard))).collect();
     machine.run_ms(600);
-    let (small_write, locks) = (machine.start(0, WRITE), counted::counts().io_scheduler);
+    let small_write = machine.start(0, WRITE);
+    let locks = counted::counts().io_scheduler;
     let requests = machine.count_requests(&loads, 400);
     let total: u64 = requests.iter().sum();
     assert!(total >= MEDIUM.requests_per_second * 39 / 100, "{requests:?}");

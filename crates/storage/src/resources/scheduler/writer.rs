@@ -228,8 +228,8 @@ impl<P: Platform> Shared<P> {
         writer: &Rc<W>,
         bytes: usize,
     ) -> bool {
-        let (state, mut throttled) =
-            (writer.state(), self.scheduler.throttled_writers.borrow_mut());
+        let state = writer.state();
+        let mut throttled = self.scheduler.throttled_writers.borrow_mut();
         if state.granted_permission.get() == Some(WriterPermission::Append) {
             state.granted_permission.set(None);
             if self.is_over_buffering_limit() {
@@ -252,7 +252,8 @@ impl<P: Platform> Shared<P> {
 
     fn is_over_buffering_limit(&self) -> bool {
         let buffered = &self.scheduler.buffered_write_totals;
-        let (bytes, writers) = (buffered.bytes.get(), buffered.writer_count.get());
+        let bytes = buffered.bytes.get();
+        let writers = buffered.writer_count.get();
         let useful = self.max_buffered_bytes().max(writers * SEQUENTIAL_REQUEST_BYTES_MIN / 2);
         bytes > useful.min(BUFFERED_BYTES_MAX)
             || bytes + writers * REQUEST_OVERHEAD_BYTES > BUFFER_TO_IO_BUDGET_RATIO_MAX * self.io_budget_per_shard()

@@ -53,7 +53,8 @@ fn offsets_are_contiguous_and_timestamps_increase_despite_clock_jumps() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        let (mut offset, mut time) = (0, 0);
+        let mut offset = 0;
+        let mut time = 0;
         for i in 0..200 {
             sim.clock().step([-5_000_000, 3, 0, 700_000][i % 4]);
             let appended = append_and_flush(&log, &batch(i as u64, &[10; 3]), Ack::Appended).await;
@@ -394,7 +395,8 @@ fn a_closed_partition_refuses_appends_and_polls_and_holds_no_files() {
     run(14, |platform| async move {
         let log = open(&platform, LogConfig::default()).await;
         let before = append(&log, &batch(1, &[10]), Ack::Appended);
-        let (closed, again) = (log.close(), log.close());
+        let closed = log.close();
+        let again = log.close();
         closed.await.unwrap();
         assert!(again.await.is_err());
         assert!(before.ok().is_some(), "what was taken before the close is stored");

@@ -35,7 +35,8 @@ async fn check_lookups(log: &Log, model: &LogModel, rng: &mut Rng) {
             assert_same_batch(&got.batches()[0], bytes, *appended);
         }
     }
-    let (end, last) = (model.end_offset(), model.batches.last().unwrap().1);
+    let end = model.end_offset();
+    let last = model.batches.last().unwrap().1;
     let got = poll(log, From::Last(last.message_count), u32::MAX, 1 << 20).await.unwrap();
     assert_eq!((got.batches()[0].first_offset(), got.next_offset), (last.base_offset, end));
     assert_eq!(poll(log, From::Offset(end), 9, 9).await.unwrap().message_count, 0);

@@ -68,7 +68,8 @@ fn check_config_works(config: &LogConfig, seed: u64) {
 
 #[test]
 fn valid_configurations_work_and_invalid_ones_are_refused() {
-    let (mut allowed, mut refused) = (0, 0);
+    let mut allowed = 0;
+    let mut refused = 0;
     for seed in 0..150 {
         let config = random_config(&mut Rng::new(seed));
         if config.validate().is_ok() {

@@ -227,7 +227,8 @@ fn recovery_of_the_largest_batch_releases_its_buffers() {
         let (log, report) = try_open(sim.platform(), config).await.unwrap();
         assert_eq!(report.recovered_batches, 3);
         assert!(sim.disk().bytes(IoOp::Read) - before < 4 * largest as u64);
-        let (written, read) = (sim.disk().buffers().used(), sim.disk().read_bytes_held());
+        let written = sim.disk().buffers().used();
+        let read = sim.disk().read_bytes_held();
         assert!(written + read <= 1 << 20, "{written} and {read} bytes are held");
         model.assert_matches(&log, &mut Rng::new(5)).await;
         sim.clock().sleep(Duration::from_secs(1)).await;

@@ -74,7 +74,8 @@ fn a_durable_acknowledgement_waits_until_all_earlier_bytes_are_synced() {
                 let bytes = random_batch(&mut rng, 200_000);
                 waiting.push((bytes.len(), append(&log, &bytes, Ack::Durable)));
                 sim.clock().sleep(Duration::from_micros(rng.below(20_000))).await;
-                let (mut at, mut segment_at) = (0, 0);
+                let mut at = 0;
+                let mut segment_at = 0;
                 let trace = sim.disk().trace();
                 let acknowledged = waiting.iter().take_while(|(_, reply)| reply.ok().is_some());
                 for (len, reply) in acknowledged {

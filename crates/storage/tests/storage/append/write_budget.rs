@@ -37,7 +37,8 @@ fn append_with_written_ack(log: &Log, tag: u64, bytes: usize) -> AppendReply {
 
 /// Returns the peak number of writes in flight while `body` runs, sampled every microsecond.
 async fn peak_writes_in_flight(sim: &Sim, logs: &[Log], body: impl Future<Output = ()>) -> usize {
-    let (peak, stop) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
+    let peak = Rc::new(Cell::new(0));
+    let stop = Rc::new(Cell::new(false));
     let watch = (logs.to_vec(), Rc::clone(&peak), Rc::clone(&stop), sim.clock().clone());
     sim.platform().spawn().spawn(async move {
         let (logs, peak, stop, clock) = watch;

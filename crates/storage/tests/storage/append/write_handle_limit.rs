@@ -147,7 +147,8 @@ async fn assert_log_matches_appends(
 #[test]
 fn ten_partitions_share_two_file_handles() {
     for seed in 0..30 {
-        let (sim, config) = (Sim::new(seed), config_for_seed(seed));
+        let sim = Sim::new(seed);
+        let config = config_for_seed(seed);
         sim.run(async {
             let platform = sim.platform();
             let mut rng = Rng::new(seed);
@@ -183,7 +184,8 @@ fn ten_partitions_share_two_file_handles() {
 #[test]
 fn a_crash_loses_no_acknowledged_batch_when_partitions_share_one_handle() {
     for seed in 0..60 {
-        let (sim, config) = (Sim::new(seed), config_for_seed(seed));
+        let sim = Sim::new(seed);
+        let config = config_for_seed(seed);
         let mut rng = Rng::new(seed);
         let mut sent = vec![SentAppends::new(); 5];
         let until = Duration::from_micros(rng.between(2_000, 120_000));
@@ -227,12 +229,14 @@ fn a_crash_loses_no_acknowledged_batch_when_partitions_share_one_handle() {
 
 #[test]
 fn appends_are_refused_without_data_loss_while_the_file_cannot_be_reopened() {
-    let (sim, config) = (Sim::new(1), LogConfig::default());
+    let sim = Sim::new(1);
+    let config = LogConfig::default();
     sim.run(async {
         let platform = sim.platform();
         let observer = Rc::default();
         let (logs, _) = open_partitions_with_observer(platform, 2, 1, &config, &observer).await;
-        let (one, other) = (batch(1, &[1000]), batch(2, &[1000]));
+        let one = batch(1, &[1000]);
+        let other = batch(2, &[1000]);
         append_and_flush(&logs[0], &one, Ack::Written).await;
         append_and_flush(&logs[1], &other, Ack::Written).await;
         wait_for_io(platform).await;
@@ -264,7 +268,8 @@ fn appends_are_refused_without_data_loss_while_the_file_cannot_be_reopened() {
 /// handle and no longer counts as open.
 #[test]
 fn a_partition_is_closed_even_if_closing_its_file_fails() {
-    let (sim, config) = (Sim::new(1), LogConfig::default());
+    let sim = Sim::new(1);
+    let config = LogConfig::default();
     sim.run(async {
         let (logs, shared) = open_partitions(sim.platform(), 2, 2, &config).await;
         for log in &logs {
@@ -282,7 +287,8 @@ fn a_partition_is_closed_even_if_closing_its_file_fails() {
 
 #[test]
 fn a_hung_write_does_not_block_partitions_that_share_the_other_handles() {
-    let (sim, config) = (Sim::new(2), LogConfig::default());
+    let sim = Sim::new(2);
+    let config = LogConfig::default();
     sim.run(async {
         let platform = sim.platform();
         let (logs, shared) = open_partitions(platform, 4, 2, &config).await;
@@ -302,7 +308,8 @@ fn a_hung_write_does_not_block_partitions_that_share_the_other_handles() {
 
 #[test]
 fn idle_partitions_release_their_handles_when_descriptors_run_out() {
-    let (sim, config) = (Sim::new(3), LogConfig::default());
+    let sim = Sim::new(3);
+    let config = LogConfig::default();
     sim.run(async {
         let platform = sim.platform();
         sim.disk().set_open_files_max(12);
@@ -320,14 +327,16 @@ fn idle_partitions_release_their_handles_when_descriptors_run_out() {
 #[test]
 fn a_close_takes_as_many_descriptors_from_idle_partitions_as_it_needs() {
     for manifest_write in [1, 2] {
-        let (sim, config) = (Sim::new(3), LogConfig::default());
+        let sim = Sim::new(3);
+        let config = LogConfig::default();
         sim.run(async {
             let platform = sim.platform();
             let (logs, shared) = open_partitions(platform, 10, 10, &config).await;
             append_and_flush(&logs[0], &batch(1, &[100]), Ack::Written).await;
             let stall = Fault::stall().of(IoOp::Write).on("manifest").from_nth(manifest_write);
             let stall = sim.disk().inject(stall);
-            let (log, closed) = (logs[0].clone(), Rc::new(RefCell::new(None)));
+            let log = logs[0].clone();
+            let closed = Rc::new(RefCell::new(None));
             let result = Rc::clone(&closed);
             platform.spawn().spawn(async move { _ = result.replace(Some(log.close().await)) });
             wait_for_io(platform).await;
@@ -343,7 +352,8 @@ fn a_close_takes_as_many_descriptors_from_idle_partitions_as_it_needs() {
 
 #[test]
 fn hung_manifests_delay_neither_a_durable_offset_nor_for_ever_the_marks_of_others() {
-    let (sim, config) = (Sim::new(5), LogConfig::default());
+    let sim = Sim::new(5);
+    let config = LogConfig::default();
     sim.run(async {
         let platform = sim.platform();
         let (logs, _) = open_partitions(platform, 9, 2, &config).await;
@@ -364,7 +374,8 @@ fn hung_manifests_delay_neither_a_durable_offset_nor_for_ever_the_marks_of_other
 /// expire together.
 #[test]
 fn many_partitions_store_their_marks_and_offsets_with_few_descriptors() {
-    let (sim, config) = (Sim::new(5), LogConfig::default());
+    let sim = Sim::new(5);
+    let config = LogConfig::default();
     sim.run(async {
         let platform = sim.platform();
         let (logs, _) = open_partitions(platform, 40, 2, &config).await;
@@ -387,7 +398,8 @@ fn many_partitions_store_their_marks_and_offsets_with_few_descriptors() {
 
 #[test]
 fn a_close_syncs_a_partition_that_released_its_handle_but_not_an_unchanged_one() {
-    let (sim, config) = (Sim::new(4), LogConfig::default());
+    let sim = Sim::new(4);
+    let config = LogConfig::default();
     sim.run(async {
         let platform = sim.platform();
         let (logs, _) = open_partitions(platform, 3, 1, &config).await;

@@ -21,8 +21,9 @@ fn streaming_writes_and_allocations_are_aligned_to_the_maximum_write_size() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        let (odd, long, mut model) =
-            (batch(1, &[13_000]), batch(2, &[700_000]), LogModel::default());
+        let odd = batch(1, &[13_000]);
+        let long = batch(2, &[700_000]);
+        let mut model = LogModel::default();
         model.push(odd.clone(), append_and_flush(&log, &odd, Ack::Written).await);
         let replies: Vec<AppendReply> =
             (0..40).map(|_| append(&log, &long, Ack::Written)).collect();

@@ -151,7 +151,8 @@ pub async fn poll(
 /// Asserts that polls from the beginning return exactly the messages at `offsets`, and that the log
 /// reports the same start.
 pub async fn assert_visible_offsets(log: &Log, offsets: std::ops::Range<u64>) {
-    let (mut from, mut served) = (From::First, Vec::new());
+    let mut from = From::First;
+    let mut served = Vec::new();
     loop {
         let polled = log.poll(query(from, u32::MAX, 1 << 20)).await.unwrap();
         let Some(first) = polled.first_offset else { break };
@@ -377,7 +378,8 @@ pub fn assert_recovers_prefix(sim: &Sim, model: &LogModel, surviving_batches: us
 /// Scrubs the whole log, and returns how many segment copies were found damaged and how many were
 /// repaired.
 pub async fn scrub_and_count_damaged_and_repaired(log: &Log, bytes_per_second: u64) -> (u64, u64) {
-    let (mut next, mut found) = (Some(0), (0, 0));
+    let mut next = Some(0);
+    let mut found = (0, 0);
     while let Some(offset) = next {
         let step = log.scrub(offset, bytes_per_second).await.unwrap();
         assert_eq!(step.unchecked, 0);

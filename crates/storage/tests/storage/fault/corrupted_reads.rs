@@ -84,8 +84,8 @@ fn one_corrupted_read_does_not_make_a_poll_skip_an_intact_batch() {
         let sim = Sim::new(seed);
         sim.run(async {
             append_batches_and_close(sim.platform(), small_segment_config(), &PAYLOAD_SIZES).await;
-            let (log, mut policy) =
-                (open(sim.platform(), small_segment_config()).await, Policy::default());
+            let log = open(sim.platform(), small_segment_config()).await;
+            let mut policy = Policy::default();
             policy.on_gap = OnGap::Skip;
             log.set_policy(policy);
             sim.disk().inject(Fault::flip_read().on(".log"));

@@ -88,7 +88,8 @@ fn a_reply_panic_after_a_segment_roll_does_not_block_the_close() {
         assert_eq!(sim.take_panics().len(), 1);
         assert_eq!(segment_offsets(&sim).len(), 2, "the append waited for the roll");
         assert!(log.fault().is_some());
-        let (partition, closed) = (log.clone(), Rc::new(Cell::new(false)));
+        let partition = log.clone();
+        let closed = Rc::new(Cell::new(false));
         let done = Rc::clone(&closed);
         sim.platform().spawn().spawn(async move { done.set(partition.close().await.is_err()) });
         sim.clock().sleep(Duration::from_secs(60)).await;
@@ -111,7 +112,8 @@ fn assert_panic_is_contained(what: &str, op: IoOp, nth: u64, work: impl FnOnce(&
         assert!(log.fault().is_some(), "{what}");
         let late = append_with_reply(&log, 9, Ack::Appended).get().expect("answered at once");
         assert!(matches!(late, Err(AppendError::Poisoned(_))), "{what}: {late:?}");
-        let (partition, closed) = (log.clone(), Rc::new(Cell::new(false)));
+        let partition = log.clone();
+        let closed = Rc::new(Cell::new(false));
         let done = Rc::clone(&closed);
         sim.platform().spawn().spawn(async move {
             done.set(matches!(partition.close().await, Err(CloseError::Poisoned(_))));

@@ -33,7 +33,8 @@ fn a_poll_returns_correct_data_or_the_error_when_any_operation_fails() {
     sim.run(async {
         let (log, model) = uncached_multi_segment_log(&sim).await;
         let at = |i: usize| model.batches[i].1;
-        let (near, far) = (at(3), at(20));
+        let near = at(3);
+        let far = at(20);
         let queries = [
             (From::First, 0),
             (From::Offset(near.base_offset), 3),

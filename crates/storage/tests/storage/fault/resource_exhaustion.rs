@@ -237,7 +237,10 @@ fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
             Log::open(shared.clone(), default_location(), small_segment_config()).await.unwrap();
         let mut model = LogModel::default();
         let mut rng = Rng::new(6);
-        let (mut appends, mut polls, mut opens, mut unread) = (0, 0, 0, 0);
+        let mut appends = 0;
+        let mut polls = 0;
+        let mut opens = 0;
+        let mut unread = 0;
         for round in 0..60_u64 {
             let few = sim.disk().open_files() + rng.below(3) as usize;
             sim.disk().set_open_files_max(few);

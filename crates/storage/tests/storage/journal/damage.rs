@@ -74,8 +74,8 @@ fn later_damage_to_the_journal_does_not_bring_quarantined_batches_back() {
     for appends in 0..2 {
         let sim = Sim::new(1);
         let shard = partly_synced_shard(&sim);
-        let (torn, synced) =
-            (shard.last_payload_byte_position(0, 3), shard.record_header_position(0, 0));
+        let torn = shard.last_payload_byte_position(0, 3);
+        let synced = shard.record_header_position(0, 0);
         let mut shard = restart_with_bit_flip(&sim, shard, torn);
         assert_truncated_at_torn_record(&sim, &mut shard, 0);
         shard.append_rounds(appends, 0..1, 100);
@@ -101,8 +101,8 @@ fn a_synced_record_damaged_after_torn_write_recovery_is_reported_as_a_lost_offse
     let mut shard = ShardSetup::new(2).start(&sim);
     shard.append_rounds(3, 0..2, 100);
     (0..2).for_each(|_| shard.append_to_each(0..2, &[100], Ack::Written));
-    let (torn, synced) =
-        (shard.last_payload_byte_position(0, 3), shard.record_header_position(0, 2));
+    let torn = shard.last_payload_byte_position(0, 3);
+    let synced = shard.record_header_position(0, 2);
     // The first restart records the torn write, but cannot write the replayed batches to the
     // segment.
     let segment = format!("/p0/{:020}.log", 0);
@@ -178,7 +178,8 @@ pub(super) fn assert_one_batch_lost(
     partition: usize,
     lost_offset: usize,
 ) {
-    let (log, batches) = (&shard.logs[partition], &shard.models[partition].batches);
+    let log = &shard.logs[partition];
+    let batches = &shard.models[partition].batches;
     assert_eq!(log.watermarks().appended(), batches.len() as u64, "its offset stays taken");
     for (offset, (bytes, appended)) in batches.iter().enumerate() {
         match sim.run(poll(log, From::Offset(offset as u64), 1, 1)) {

@@ -24,8 +24,8 @@ fn append_at_expected_offset(
     number: u64,
     ack: Ack,
 ) -> AppendReply {
-    let (position, reply) =
-        (Position { incarnation: incarnation_of(0), offset: 2 * number }, AppendReply::default());
+    let position = Position { incarnation: incarnation_of(0), offset: 2 * number };
+    let reply = AppendReply::default();
     let batch = AdmittedBatch::admit(numbered_batch(seed, number)).unwrap().only_at(position);
     shard.run(async { shard.logs[0].append(batch, ack, reply.clone()) });
     reply
@@ -34,11 +34,13 @@ fn append_at_expected_offset(
 /// Writes all batches with retries, under random faults and crashes. Returns the numbers of
 /// conflicts, failed appends and journaled batches.
 fn write_with_retries_and_count_outcomes(seed: u64, direct_partitions: usize) -> [u64; 3] {
-    let (sim, mut rng) = (Sim::new(seed), Rng::new(seed));
+    let sim = Sim::new(seed);
+    let mut rng = Rng::new(seed);
     let mut shard =
         ShardSetup { max_partitions_without_journal: direct_partitions, ..ShardSetup::new(1) }
             .start(&sim);
-    let (mut stored, [mut conflicts, mut failures, mut journaled]) = (0, [0; 3]);
+    let mut stored = 0;
+    let [mut conflicts, mut failures, mut journaled] = [0; 3];
     for _round in 0..2_000 {
         let fault = Fault::fail(errno::EIO).of([IoOp::Write, IoOp::Sync][rng.index(2)]);
         let fault = rng.chance(1, 8).then(|| sim.disk().inject(fault));

@@ -27,7 +27,8 @@ fn journal_ring_write_fault() -> Fault {
 /// nothing.
 fn assert_journal_resumed(mut shard: TestShard<'_>) {
     assert_eq!((shard.journal_notices().last(), shard.stats().is_active), (Some(&"resumed"), true));
-    let (before, count) = (shard.stats().batches, shard.logs.len());
+    let before = shard.stats().batches;
+    let count = shard.logs.len();
     shard.append_rounds(2, 0..count, 100);
     assert!(shard.stats().batches >= before + count as u64, "{:?}", shard.stats());
     shard.assert_survives_power_cut();
@@ -136,7 +137,8 @@ fn reopening_on_a_full_disk_serves_only_acknowledged_batches() {
     for enforce_fsync in [true, false] {
         let sim = Sim::new(8);
         let shard = reopened_on_a_full_disk(&sim, enforce_fsync);
-        let (log, marks) = (&shard.logs[0], shard.logs[0].watermarks());
+        let log = &shard.logs[0];
+        let marks = shard.logs[0].watermarks();
         assert_eq!((marks.durable(), marks.written(), marks.appended()), (2, 2, 3));
         assert_eq!((log.readable_end(), log.condition()), (2, Condition::Poisoned));
         assert!([Ack::Written, Ack::Durable].iter().all(|ack| sim.run(log.flush(*ack)).is_err()));

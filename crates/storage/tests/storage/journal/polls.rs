@@ -16,7 +16,8 @@ const SMALL_PAYLOAD_SIZES: [usize; 3] = [50, 0, 700];
 
 /// Polls exactly `messages` messages from `offset` on, and returns their bytes.
 fn poll_exactly(shard: &TestShard<'_>, offset: u64, messages: u64) -> Vec<u8> {
-    let (mut bytes, mut next) = (Vec::new(), offset);
+    let mut bytes = Vec::new();
+    let mut next = offset;
     while next < offset + messages {
         let left = (offset + messages - next) as u32;
         let got = shard.run(poll(&shard.logs[0], From::Offset(next), left, 1 << 20)).unwrap();
@@ -35,7 +36,8 @@ fn poll_exactly(shard: &TestShard<'_>, offset: u64, messages: u64) -> Vec<u8> {
 /// Checks every kind of poll start position. Returns the offset, message count and bytes of short
 /// polls from every offset.
 fn poll_from_every_offset(shard: &TestShard<'_>) -> Vec<(u64, u64, Vec<u8>)> {
-    let (log, model) = (&shard.logs[0], &shard.models[0]);
+    let log = &shard.logs[0];
+    let model = &shard.models[0];
     let first = |from| shard.run(log.poll(query(from, 1, 1))).unwrap().first_offset;
     let end = model.end_offset();
     shard.assert_all_partitions_match_models();
@@ -131,7 +133,8 @@ fn with_enforce_fsync_a_waiting_poll_returns_when_the_journal_is_synced() {
     shard.sleep_ms(50);
     assert_eq!(shard.stats().batches, 1);
     assert_eq!((shard.logs[0].readable_end(), sent[0].reply.ok()), (0, None));
-    let (began, disk) = (sim.clock().elapsed(), sim.disk().clone());
+    let began = sim.clock().elapsed();
+    let disk = sim.disk().clone();
     let polled = sim.run(async {
         let pause = sim.clock().sleep(Duration::from_millis(10));
         sim.platform().spawn().spawn(async move {

@@ -34,7 +34,8 @@ fn a_snapshot_includes_durable_batches_that_a_poisoned_partition_could_not_drain
 #[test]
 fn a_snapshot_includes_all_durable_batches_after_reopening_on_a_full_disk() {
     for (op, enforce_fsync) in [(IoOp::Write, false), (IoOp::Write, true), (IoOp::Sync, false)] {
-        let (sim, mut setup) = (Sim::new(1), ShardSetup::new(1));
+        let sim = Sim::new(1);
+        let mut setup = ShardSetup::new(1);
         setup.config.enforce_fsync = enforce_fsync;
         let mut shard = setup.start(&sim);
         let full = || Fault::fail(errno::ENOSPC).of(IoOp::Write).for_ever();
@@ -62,7 +63,8 @@ fn a_snapshot_includes_all_durable_batches_after_reopening_on_a_full_disk() {
 /// snapshot must include them all.
 #[test]
 fn a_snapshot_includes_all_recovered_batches_after_restarting_on_a_full_disk() {
-    let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync: true, ..LogConfig::default() });
+    let sim = Sim::new(1);
+    let config = LogConfig { enforce_fsync: true, ..LogConfig::default() };
     let model = append_batches_and_kill(&sim, config, &[100; 3]);
     sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).for_ever());
     sim.run(async {

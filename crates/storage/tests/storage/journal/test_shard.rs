@@ -36,7 +36,8 @@ pub(super) struct ShardSetup {
 impl ShardSetup {
     /// Returns a setup in which every small batch is journaled.
     pub(super) fn new(partitions: usize) -> ShardSetup {
-        let (config, limits) = (small_segment_config(), SharedLimits::default());
+        let config = small_segment_config();
+        let limits = SharedLimits::default();
         ShardSetup {
             partition_count: partitions,
             max_partitions_without_journal: 0,
@@ -113,7 +114,8 @@ impl<'a> TestShard<'a> {
             });
         });
         let mut recovered = sim.run(journal.read(Path::new(JOURNAL_FILE))).unwrap();
-        let (mut logs, mut reports) = (Vec::new(), Vec::new());
+        let mut logs = Vec::new();
+        let mut reports = Vec::new();
         for number in 0..setup.partition_count {
             let incarnation = incarnation_of(number);
             let may_have_lost = recovered.may_have_lost(incarnation) && !setup.accepts_journal_loss;
@@ -267,7 +269,8 @@ impl<'a> TestShard<'a> {
 
     /// Checks that the partition holds exactly the acknowledged batches.
     pub(super) fn assert_partition_matches_model(&self, partition: usize) {
-        let (log, model) = (&self.logs[partition], &self.models[partition]);
+        let log = &self.logs[partition];
+        let model = &self.models[partition];
         assert_eq!(log.watermarks().appended(), model.end_offset(), "partition {partition}");
         self.sim.run(model.assert_matches(log, &mut Rng::new(partition as u64)));
     }

@@ -224,7 +224,8 @@ fn journaling_and_draining_work_with_more_partitions_than_file_handles() {
 #[test]
 fn journal_wraparounds_lose_nothing_and_replay_nothing_twice() {
     for (seed, enforce_fsync) in [(1, false), (2, true)] {
-        let (sim, mut rng) = (Sim::new(seed), Rng::new(seed));
+        let sim = Sim::new(seed);
+        let mut rng = Rng::new(seed);
         let mut setup = ShardSetup::new(3);
         setup.config.enforce_fsync = enforce_fsync;
         let mut shard = setup.start(&sim);

@@ -318,7 +318,8 @@ fn durable_offsets_survive_a_crash_at_any_point() {
         let sim = Sim::new(seed);
         let mut rng = Rng::new(seed);
         let history = RefCell::new(OffsetStoreHistory::default());
-        let (steps, is_power_cut) = (rng.between(50, 1_500), rng.below(2) == 0);
+        let steps = rng.between(50, 1_500);
+        let is_power_cut = rng.below(2) == 0;
         let ended =
             sim.run_until_halt(steps, store_random_offsets(&sim, &history, Rng::new(seed + 1)));
         halted += u32::from(ended.is_none());

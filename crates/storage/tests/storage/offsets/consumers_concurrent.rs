@@ -28,7 +28,8 @@ fn rewinding_a_consumer_stops_a_queued_deletion_from_removing_its_unread_segment
         sim.clock().sleep(Duration::from_millis(50)).await;
         assert_eq!(sim.disk().hits(stall), 1, "the trim is writing the manifest");
         let deleted = Rc::new(RefCell::new(None));
-        let (deleter, slot) = (log.clone(), Rc::clone(&deleted));
+        let deleter = log.clone();
+        let slot = Rc::clone(&deleted);
         sim.platform().spawn().spawn(async move {
             let result = deleter.delete_segments(u32::MAX).await;
             *slot.borrow_mut() = Some(result);
@@ -181,7 +182,8 @@ fn the_first_message_after_reopening_is_served_before_it_is_written() {
         sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
             let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
-            let (writer, clock) = (log.clone(), sim.clock().clone());
+            let writer = log.clone();
+            let clock = sim.clock().clone();
             sim.platform().spawn().spawn(async move {
                 clock.sleep(Duration::from_millis(50)).await;
                 append(&writer, &batch(messages, &[100]), Ack::Appended);

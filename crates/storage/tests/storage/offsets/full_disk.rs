@@ -20,7 +20,8 @@ fn fill_disk(sim: &Sim) {
 async fn open_with_sparse_offsets_file(sim: &Sim, consumers: u32) -> Log {
     log_with_messages(sim, 10).await.close().await.unwrap();
     let entry = |id| OffsetEntry { kind: ConsumerKind::Consumer, id, name_hash: 0, offset: 1 };
-    let (entries, mut slot) = ((0..consumers).map(entry).collect(), [0; SLOT_LEN]);
+    let entries = (0..consumers).map(entry).collect();
+    let mut slot = [0; SLOT_LEN];
     OffsetTable { sequence: 1, incarnation: default_location().incarnation, entries }
         .encode(&mut slot);
     sim.disk().put(default_location().dir.join(OFFSETS_FILE), &slot).unwrap();

@@ -7,7 +7,8 @@ use corelog_storage::{Ack, From, LogConfig, PollError, PollQuery, Shared};
 #[test]
 fn polling_an_oversized_batch_fails_with_its_length_and_commits_no_consumer_offset() {
     for (payload, is_cold) in [(50_000, false), (50_000, true), (40 << 20, true)] {
-        let (sim, long) = (Sim::new(1), batch(2, &[payload]));
+        let sim = Sim::new(1);
+        let long = batch(2, &[payload]);
         sim.run(async {
             let shared = Shared::new(sim.platform().clone(), Default::default());
             let open = || Log::open(shared.clone(), default_location(), LogConfig::default());

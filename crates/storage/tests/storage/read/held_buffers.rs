@@ -27,8 +27,10 @@ fn no_cache_limits() -> SharedLimits {
 /// Runs `work`, and returns its result and the peak number of read buffer bytes that were held
 /// while it waited for I/O.
 async fn peak_held_read_bytes<T>(sim: &Sim, work: impl Future<Output = T>) -> (T, usize) {
-    let (most, done) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
-    let (seen, ended) = (Rc::clone(&most), Rc::clone(&done));
+    let most = Rc::new(Cell::new(0));
+    let done = Rc::new(Cell::new(false));
+    let seen = Rc::clone(&most);
+    let ended = Rc::clone(&done);
     let platform = sim.platform().clone();
     sim.platform().spawn().spawn(async move {
         while !ended.get() {
@@ -157,11 +159,11 @@ fn polls_that_share_a_failed_read_retry_it_or_return_its_error() {
             let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(".log");
             let fault = if fails { fault.for_ever() } else { fault.times(times) };
             sim.disk().inject(fault);
-            let (mut leader, mut follower) = (
-                pin!(poll(&log, From::Offset(10), 1, 1)),
-                pin!(poll(&log, From::Offset(10), 1, 1)),
-            );
-            let (mut begun, mut first, mut second) = (false, None, None);
+            let mut leader = pin!(poll(&log, From::Offset(10), 1, 1));
+            let mut follower = pin!(poll(&log, From::Offset(10), 1, 1));
+            let mut begun = false;
+            let mut first = None;
+            let mut second = None;
             poll_fn(|cx| {
                 for turn in [begun, !begun] {
                     let (future, result) = match turn {

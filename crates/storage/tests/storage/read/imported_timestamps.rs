@@ -22,7 +22,8 @@ fn write_segments(
 ) -> Vec<u64> {
     let mut files: Vec<(u64, Vec<u8>)> = Vec::new();
     for (i, time) in times.iter().enumerate() {
-        let (bytes, offset) = (batch(i as u64, &[payload; 3]), i as u64 * 3);
+        let bytes = batch(i as u64, &[payload; 3]);
+        let offset = i as u64 * 3;
         if i % batches_per_segment == 0 {
             files.push((offset, Vec::new()));
         }
@@ -39,7 +40,8 @@ fn write_segments(
 fn write_indexes(sim: &Sim) {
     for segment in segment_offsets(sim) {
         let log = sim.disk().contents(log_file(segment)).unwrap();
-        let (mut position, mut entries) = (0, Vec::new());
+        let mut position = 0;
+        let mut entries = Vec::new();
         while position < log.len() {
             let BatchHeader { base_offset, base_timestamp, batch_length, .. } =
                 BatchHeader::parse(&log[position..]).unwrap();
@@ -170,7 +172,8 @@ fn repeated_lookups_among_unordered_timestamps_read_little() {
     sim.run(async {
         let log = open_without_cache(&sim).await;
         let read = || sim.disk().bytes(IoOp::Read);
-        let (before, len) = (read(), 900 * 9_400);
+        let before = read();
+        let len = 900 * 9_400;
         assert_eq!(offset_at_time(&log, 9_300).await, offset_at_time_by_linear_scan(&all, 9_300));
         let first = read() - before;
         assert!((len..len + len / 8).contains(&first), "all was walked once: {first}");
@@ -180,7 +183,8 @@ fn repeated_lookups_among_unordered_timestamps_read_little() {
             sim.clock().sleep(Duration::from_secs(1)).await;
         }
         for _ in 0..40 {
-            let (time, before) = (rng.below(9_500), read());
+            let time = rng.below(9_500);
+            let before = read();
             assert_eq!(
                 offset_at_time(&log, time).await,
                 offset_at_time_by_linear_scan(&all, time),
@@ -218,7 +222,8 @@ fn lookups_among_unordered_timestamps_find_intact_batches_despite_a_damaged_one(
         let sim = Sim::new(6);
         let offsets = write_segments(&sim, &times, 2_000, 29);
         let all: Vec<(u64, u64)> = offsets.iter().copied().zip(times.to_vec()).collect();
-        let (segment, within) = (offsets[damaged / 29 * 29], damaged as u64 % 29);
+        let segment = offsets[damaged / 29 * 29];
+        let within = damaged as u64 % 29;
         let len = sim.disk().contents(log_file(0)).unwrap().len() as u64 / 29;
         sim.disk().flip_bit(log_file(segment), within * len + 300, 2).unwrap();
         sim.run(async {
@@ -297,7 +302,8 @@ fn a_timestamp_lookup_finds_a_batch_whose_length_field_was_misread_once() {
     write_segments(&sim, &[100, 500, 200, 600], 10, 3);
     let length = sim.disk().contents(log_file(0)).unwrap().len() / 3 + BATCH_LENGTH.at;
     sim.run(async {
-        let (log, platform) = (open_without_cache(&sim).await, sim.platform().clone());
+        let log = open_without_cache(&sim).await;
+        let platform = sim.platform().clone();
         // Corrupt the length so that it exceeds the file, and restore it once the scan has tried to
         // read that much.
         sim.disk().flip_bit(log_file(0), length as u64 + 2, 0).unwrap();

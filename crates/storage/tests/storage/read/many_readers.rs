@@ -23,7 +23,8 @@ fn check_read_amplification(
     let sim = Sim::new(readers + per_batch);
     sim.run(async {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-        let (bytes, mut logs) = (batch(1, &vec![1000; per_batch as usize]), Vec::new());
+        let bytes = batch(1, &vec![1000; per_batch as usize]);
+        let mut logs = Vec::new();
         let config = if partitions > 64 {
             LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() }
         } else {
@@ -40,12 +41,15 @@ fn check_read_amplification(
             log.close().await.unwrap();
             logs.push(open().await);
         }
-        let (finished, reads_before) = (Rc::new(Cell::new(0)), sim.disk().count(IoOp::Read));
+        let finished = Rc::new(Cell::new(0));
+        let reads_before = sim.disk().count(IoOp::Read);
         for reader in 0..readers {
             let log = logs[(reader % partitions) as usize].clone();
-            let (clock, finished) = (sim.clock().clone(), Rc::clone(&finished));
+            let clock = sim.clock().clone();
+            let finished = Rc::clone(&finished);
             sim.platform().spawn().spawn(async move {
-                let (mut rng, first) = (Rng::new(reader), reader / partitions * messages);
+                let mut rng = Rng::new(reader);
+                let first = reader / partitions * messages;
                 let mut next = first;
                 while next < first + messages {
                     clock.sleep(Duration::from_micros(rng.below(2_000))).await;
@@ -62,8 +66,8 @@ fn check_read_amplification(
             sim.clock().sleep(Duration::from_secs(1)).await;
         }
         assert_eq!(finished.get(), readers);
-        let (counts, stored) =
-            (shared.counts(), readers * messages / per_batch * bytes.len() as u64);
+        let counts = shared.counts();
+        let stored = readers * messages / per_batch * bytes.len() as u64;
         let ratio = counts.disk_read_bytes as f64 / stored as f64;
         let index_reads = sim.disk().count(IoOp::Read) - reads_before - counts.disk_reads;
         let shape =

@@ -71,8 +71,8 @@ async fn run_random_reader(
                     );
                     // A batch that is not acknowledged yet may precede the expected one.
                     let batches = got.batches();
-                    let (at, stamped) =
-                        (batches[0].first_offset(), batches[0].header().base_timestamp);
+                    let at = batches[0].first_offset();
+                    let stamped = batches[0].header().base_timestamp;
                     assert!(at <= base && stamped >= time, "seed {seed}: {at} instead of {base}");
                 }
             }
@@ -112,9 +112,12 @@ fn run_random_workload(seed: u64) {
         let stop = Rc::new(Cell::new(false));
         let done = Rc::new(Cell::new(0));
         for _ in 0..3 {
-            let (log, platform, acknowledged) =
-                (log.clone(), sim.platform().clone(), Rc::clone(&acknowledged));
-            let (stop, done, rng) = (Rc::clone(&stop), Rc::clone(&done), rng.fork());
+            let log = log.clone();
+            let platform = sim.platform().clone();
+            let acknowledged = Rc::clone(&acknowledged);
+            let stop = Rc::clone(&stop);
+            let done = Rc::clone(&done);
+            let rng = rng.fork();
             sim.platform().spawn().spawn(async move {
                 run_random_reader(log, platform, rng, acknowledged, stop, seed).await;
                 done.set(done.get() + 1);

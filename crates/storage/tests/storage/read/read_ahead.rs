@@ -128,7 +128,8 @@ fn ten_readers_that_follow_each_other_read_the_file_once() {
         for step in 0..BATCH_COUNT / 10 + 10 {
             for lag in 0..10 {
                 let Some(at) = step.checked_sub(lag) else { continue };
-                let (from, to) = (at * 10, (at * 10 + 10).min(BATCH_COUNT));
+                let from = at * 10;
+                let to = (at * 10 + 10).min(BATCH_COUNT);
                 read_and_compare(&log, &model, from, to).await.unwrap();
                 assert!(shared.cached_bytes() <= 4 << 20, "{}", shared.cached_bytes());
             }
@@ -153,7 +154,8 @@ fn a_scan_that_has_read_more_than_the_cache_size_evicts_no_other_readers_data() 
         }
         other().await;
         read_and_compare(&log, &model, next, BATCH_COUNT).await.unwrap();
-        let (bytes, file) = (log.stats().disk_read_bytes, BATCH_COUNT * (PAYLOAD_LEN as u64 + 304));
+        let bytes = log.stats().disk_read_bytes;
+        let file = BATCH_COUNT * (PAYLOAD_LEN as u64 + 304);
         assert!(bytes < file + file / 10, "nothing went too early: {bytes} bytes of {file}");
         other().await;
         assert_eq!(bytes_read_since(&log, bytes), 0);
@@ -172,7 +174,8 @@ fn a_long_scan_keeps_its_data_cached_for_a_lagging_reader() {
                 poll(&log, From::Offset(offset), 1, 1).await.unwrap();
             }
         }
-        let (bytes, file) = (log.stats().disk_read_bytes, BATCH_COUNT * (PAYLOAD_LEN as u64 + 304));
+        let bytes = log.stats().disk_read_bytes;
+        let file = BATCH_COUNT * (PAYLOAD_LEN as u64 + 304);
         assert!(bytes < file + file / 10, "{bytes} bytes of {file}");
     });
 }
@@ -188,7 +191,8 @@ fn concurrent_polls_share_one_read() {
         let reads = sim.disk().count(IoOp::Read);
         let polls: Vec<_> = (0..10)
             .map(|_| {
-                let (log, done) = (log.clone(), Rc::new(std::cell::Cell::new(0)));
+                let log = log.clone();
+                let done = Rc::new(std::cell::Cell::new(0));
                 let seen = Rc::clone(&done);
                 sim.platform().spawn().spawn(async move {
                     done.set(poll(&log, From::Offset(20), 1, 1).await.unwrap().message_count);
@@ -385,7 +389,8 @@ fn a_sequential_reader_sees_every_batch_during_appends_and_rolls() {
             let limits = SharedLimits { cache_bytes: 64 << 10, ..read_ahead_limits(128 << 10) };
             let (log, _) =
                 open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
-            let (mut model, mut next) = (LogModel::default(), 0);
+            let mut model = LogModel::default();
+            let mut next = 0;
             for _ in 0..200 {
                 let bytes = random_batch(&mut rng, 30_000);
                 let appended = append_and_flush(&log, &bytes, Ack::Written).await;

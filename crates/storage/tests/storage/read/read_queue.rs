@@ -18,7 +18,8 @@ async fn create_uncached_logs(
     batches: u64,
 ) -> (Shared<SimPlatform>, Vec<Log>) {
     let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-    let (bytes, mut logs) = (batch(1, &[1000; 100]), Vec::new());
+    let bytes = batch(1, &[1000; 100]);
+    let mut logs = Vec::new();
     for number in 0..count {
         let place = Location { dir: format!("/{number}").into(), ..default_location() };
         let open = async || Log::open(shared.clone(), place.clone(), LogConfig::default()).await;
@@ -35,7 +36,8 @@ async fn create_uncached_logs(
 fn spawn_readers(sim: &Sim, logs: &[Log]) -> Rc<Cell<usize>> {
     let finished = Rc::new(Cell::new(0));
     for log in logs {
-        let (log, finished) = (log.clone(), Rc::clone(&finished));
+        let log = log.clone();
+        let finished = Rc::clone(&finished);
         sim.platform().spawn().spawn(async move {
             let mut next = 0;
             while next < log.readable_end() {
@@ -71,7 +73,8 @@ fn while_reads_queue_a_large_poll_needs_about_one_read() {
         let finished = spawn_readers(&sim, &logs);
         sim.clock().sleep(Duration::from_secs(60)).await;
         assert_eq!(finished.get(), 32);
-        let (counts, polls) = (shared.counts(), 32 * 4);
+        let counts = shared.counts();
+        let polls = 32 * 4;
         assert!(counts.disk_read_bytes <= counts.polled_bytes * 11 / 10, "{counts:?}");
         assert!(counts.disk_reads <= polls * 3 / 2, "{counts:?}");
     });
@@ -84,7 +87,8 @@ fn reads_that_hang_do_not_block_other_partitions() {
         let (_, logs) = create_uncached_logs(&sim, 2, 100).await;
         let hang = Fault::stall().of(IoOp::Read).on("/0/00000000000000000000.log").for_ever();
         let hang = sim.disk().inject(hang);
-        let (log, stuck) = (logs[0].clone(), Rc::new(Cell::new(true)));
+        let log = logs[0].clone();
+        let stuck = Rc::new(Cell::new(true));
         let done = Rc::clone(&stuck);
         sim.platform().spawn().spawn(async move {
             log.poll(query(From::First, u32::MAX, 8 << 20)).await.unwrap();
@@ -120,6 +124,7 @@ fn reads_in_flight_are_limited_and_the_limit_is_lower_during_a_write() {
             sim.disk().count(IoOp::Read) - before
         })
     };
-    let (idle, writing) = (started(false), started(true));
+    let idle = started(false);
+    let writing = started(true);
     assert!((4..=8).contains(&idle) && (1..=2).contains(&writing), "{idle}, {writing}");
 }

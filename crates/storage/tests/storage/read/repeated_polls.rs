@@ -72,7 +72,8 @@ fn a_reader_gets_every_offset_exactly_once_after_reopening() {
                     };
                     let log = open(sim.platform(), config).await;
                     let count = if is_concurrent { 50 } else { 1 };
-                    let (appending, clock) = (log.clone(), sim.clock().clone());
+                    let appending = log.clone();
+                    let clock = sim.clock().clone();
                     sim.platform().spawn().spawn(async move {
                         for tag in 0..count {
                             let ack = if tag % 9 == 8 { Ack::Durable } else { Ack::Appended };
@@ -117,14 +118,16 @@ fn polls_find_the_end_of_the_log_during_segment_rolls() {
         let first = append_and_flush(&log, &batch(0, &[1 << 20]), Ack::Appended).await;
         assert_eq!(first.base_offset, 0);
         let running = Rc::new(Cell::new(true));
-        let (appending, done) = (log.clone(), Rc::clone(&running));
+        let appending = log.clone();
+        let done = Rc::clone(&running);
         sim.platform().spawn().spawn(async move {
             for tag in 1..120 {
                 append_and_flush(&appending, &batch(tag, &[500_000, 500_000]), Ack::Written).await;
             }
             done.set(false);
         });
-        let (mut rounds, mut rng) = (0, Rng::new(3));
+        let mut rounds = 0;
+        let mut rng = Rng::new(3);
         while running.get() || rounds < 1_000 {
             let end = log.readable_end();
             let got = poll(&log, From::Last(1), 9, 1).await.unwrap();

@@ -8,7 +8,9 @@ use corelog_storage::{Ack, From, LogConfig, PollError};
 /// Polls the whole log and skips damage. Returns the base offsets of the served batches and the
 /// number of damage errors.
 async fn readable_offsets_and_error_count(log: &Log) -> (Vec<u64>, usize) {
-    let (mut next, mut offsets, mut damages) = (0, Vec::new(), 0);
+    let mut next = 0;
+    let mut offsets = Vec::new();
+    let mut damages = 0;
     loop {
         match poll(log, From::Offset(next), u32::MAX, 1 << 20).await {
             Ok(got) if got.batches().is_empty() => return (offsets, damages),
@@ -151,7 +153,8 @@ fn reading_does_not_resume_at_a_batch_embedded_in_a_payload() {
         sim.disk().contents(log_file(0)).unwrap()
     });
     // Copy the whole third batch into the middle of the second batch's payload.
-    let (third, second) = (bytes.len() - (256 + 48 + 500), 256 + 48 + 500);
+    let third = bytes.len() - (256 + 48 + 500);
+    let second = 256 + 48 + 500;
     let copy = bytes[third..].to_vec();
     bytes[second + 256 + 48 + 100..][..copy.len()].copy_from_slice(&copy);
     sim.disk().put(log_file(0), &bytes).unwrap();
@@ -207,7 +210,8 @@ fn an_index_that_points_beyond_a_truncated_segment_is_not_trusted() {
 fn a_stray_segment_that_starts_inside_a_batch_is_reported_as_corrupt() {
     let sim = Sim::new(1);
     sim.run(async {
-        let (log, mut times) = (open(sim.platform(), small_segment_config()).await, Vec::new());
+        let log = open(sim.platform(), small_segment_config()).await;
+        let mut times = Vec::new();
         while segment_offsets(&sim).len() < 3 {
             times.push(append_and_flush(&log, &batch(1, &[5_000; 2]), Ack::Durable).await.base_timestamp);
         }

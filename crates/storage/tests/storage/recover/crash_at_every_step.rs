@@ -52,7 +52,8 @@ fn no_acknowledged_data_is_lost_by_a_crash_at_any_step() {
                 let context =
                     format!("step {step}, power {is_power_cut}, preallocate {preallocate}");
                 let sim = Sim::from_image(step, &image);
-                let (model, start) = (RefCell::new(old.clone()), Cell::new(0));
+                let model = RefCell::new(old.clone());
+                let start = Cell::new(0);
                 let halt = sim.disk().inject(Fault::halt().from_nth(step));
                 let workload = run_workload(&sim, preallocate, &model, &start);
                 is_over &= sim.run_until_halt(u64::MAX >> 1, workload).is_some();

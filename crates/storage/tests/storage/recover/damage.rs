@@ -29,7 +29,8 @@ fn lost_pages_or_sectors_in_the_last_batch_count_as_a_torn_tail() {
     let probe = Sim::new(0);
     let model = append_batches_and_kill(&probe, LogConfig::default(), &sizes);
     let starts = batch_positions(&model);
-    let (from, to) = (starts[1], starts[2]);
+    let from = starts[1];
+    let to = starts[2];
     let pages: Vec<u64> = (from / 4096..=(to - 1) / 4096).collect();
     let mut cases: Vec<Vec<(u64, u64)>> = (1..1_u64 << pages.len())
         .map(|set| {
@@ -69,7 +70,8 @@ fn recovery_keeps_only_the_intact_prefix_of_in_flight_writes() {
         let model = append_batches_and_kill(&sim, LogConfig::default(), &[40, 1500, 1500, 1500]);
         let starts = batch_positions(&model);
         for (i, state) in states.iter().enumerate() {
-            let (start, end) = (starts[i + 1], starts[i + 2] / 512 * 512);
+            let start = starts[i + 1];
+            let end = starts[i + 2] / 512 * 512;
             match state {
                 0 => sim.disk().zero(log_file(0), start..end).unwrap(),
                 1 => sim.disk().zero(log_file(0), end - 512..end).unwrap(),
@@ -116,7 +118,9 @@ fn repeated_torn_tails_leave_no_bytes_after_new_appends() {
 /// Polls the whole log, skipping damage. Returns the offsets of the served batches, and the segment
 /// and position of each damaged range.
 async fn readable_offsets_and_damage_locations(log: &Log) -> (Vec<u64>, Vec<(u64, u64)>) {
-    let (mut next, mut offsets, mut damages) = (0, Vec::new(), Vec::new());
+    let mut next = 0;
+    let mut offsets = Vec::new();
+    let mut damages = Vec::new();
     while next < log.watermarks().appended() {
         match poll(log, From::Offset(next), u32::MAX, 1 << 20).await {
             Ok(got) => {
@@ -393,8 +397,8 @@ fn a_damaged_last_batch_after_other_damage_keeps_its_offsets_even_without_a_mani
 
 #[test]
 fn zeroed_batches_in_a_sealed_segment_do_not_advance_the_end_offset() {
-    let (sim, config) =
-        (Sim::new(15), LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() });
+    let sim = Sim::new(15);
+    let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
     let starts = batch_positions(&sim.run(append_batches_and_close(
         sim.platform(),
         config.clone(),

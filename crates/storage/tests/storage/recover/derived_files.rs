@@ -359,7 +359,8 @@ fn randomly_damaged_indexes_are_rebuilt_with_the_original_entries() {
             };
             // Two kinds of error are harmless and may remain: a wrong timestamp, and wrong or
             // missing entries in the last two index steps.
-            let (now, original) = (entries(&now), entries(bytes));
+            let now = entries(&now);
+            let original = entries(bytes);
             let checked_entries = now.iter().take(original.len() - 2);
             let wrong = checked_entries.filter(|entry| !original.contains(entry)).count();
             assert_eq!(wrong, 0, "seed {seed}: {}", path.display());
@@ -389,8 +390,8 @@ fn index_entries_beyond_the_end_of_the_log_are_removed() {
             sim.disk().lift(manifest_fault);
             model
         });
-        let (starts, index) =
-            (batch_positions(&model), sim.disk().contents(index_file(0)).unwrap());
+        let starts = batch_positions(&model);
+        let index = sim.disk().contents(index_file(0)).unwrap();
         assert!(index.len() > 24 * 8, "the index is stored: {} bytes", index.len());
         let image = sim.disk().image_of_power_cut(1);
         let middles = starts.windows(2).map(|pair| pair[0] + (pair[1] - pair[0]) / 2);

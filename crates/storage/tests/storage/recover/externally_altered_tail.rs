@@ -28,7 +28,8 @@ fn manifest_path() -> PathBuf {
 
 impl KilledPartition {
     fn new(enforce_fsync: bool, start: usize, payloads: &[&[u8]]) -> KilledPartition {
-        let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync, ..LogConfig::default() });
+        let sim = Sim::new(1);
+        let config = LogConfig { enforce_fsync, ..LogConfig::default() };
         let mut builder = BatchBuilder::new();
         for payload in payloads {
             builder.push(Message::new(payload)).unwrap();
@@ -41,7 +42,8 @@ impl KilledPartition {
             append_and_flush(&log, &last, Ack::Durable).await;
             manifest
         });
-        let (mut log, end) = (sim.disk().contents(log_file(0)).unwrap(), start + last.len());
+        let mut log = sim.disk().contents(log_file(0)).unwrap();
+        let end = start + last.len();
         log.truncate(end.next_multiple_of(4096));
         KilledPartition {
             config,
@@ -53,7 +55,8 @@ impl KilledPartition {
     }
 
     fn sim_with_modified_segment(&self, change: impl FnOnce(&mut Vec<u8>)) -> Sim {
-        let (sim, mut log) = (Sim::new(1), self.segment_contents.clone());
+        let sim = Sim::new(1);
+        let mut log = self.segment_contents.clone();
         change(&mut log);
         sim.disk().put(manifest_path(), &self.manifest_contents).unwrap();
         sim.disk().put(log_file(0), &log).unwrap();

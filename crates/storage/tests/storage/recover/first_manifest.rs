@@ -42,7 +42,8 @@ fn a_manifest_that_is_only_in_the_page_cache_is_written_again() {
 /// step of opening that log for the first time. Later, the power fails after a durable append.
 #[test]
 fn an_imported_log_and_its_manifest_become_durable_despite_a_kill_in_the_first_open() {
-    let (mut nth, mut was_halted) = (0, true);
+    let mut nth = 0;
+    let mut was_halted = true;
     while was_halted {
         nth += 1;
         for seed in 0..8 {

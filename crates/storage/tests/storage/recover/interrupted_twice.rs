@@ -73,7 +73,8 @@ impl RecoveryPlanCase {
 
     async fn open(&self, sim: &Sim) -> Option<(Log, Shared<SimPlatform>)> {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-        let (place, config) = (self.location.clone(), small_segment_config());
+        let place = self.location.clone();
+        let config = small_segment_config();
         if let StartupMode::TruncateOrReset(_) | StartupMode::ExtendWithMissingOffsets(_) =
             self.startup_mode
         {
@@ -169,8 +170,9 @@ impl RecoveryPlanCase {
     /// another recovery. Unless `seed` is a multiple of three, a manifest slot is also damaged
     /// before that recovery.
     fn recovered_state(&self, sim: &Sim, seed: u64) -> Option<RecoveredState> {
-        let (log, disk, reply) =
-            (sim.run(self.run_startup(sim))?, sim.disk(), AppendReply::default());
+        let log = sim.run(self.run_startup(sim))?;
+        let disk = sim.disk();
+        let reply = AppendReply::default();
         let next = stamp_batch_header(
             &batch(99, &[10]),
             PARTITION_ID,
@@ -193,8 +195,8 @@ impl RecoveryPlanCase {
         sim.run(async {
             let (log, shared) = self.open(sim).await?;
             sim.clock().sleep(Duration::from_millis(500)).await;
-            let (damaged_segments, offset_range) =
-                (shared.damaged_segments(), (log.bounds().start, log.bounds().end));
+            let damaged_segments = shared.damaged_segments();
+            let offset_range = (log.bounds().start, log.bounds().end);
             log.set_visible(u64::MAX);
             let mut served_hashes = Vec::new();
             for offset in

@@ -53,8 +53,8 @@ fn a_sealed_newer_format_batch_is_neither_skipped_nor_counted_as_damage() {
     write_segment(&sim, 3..4);
     write_manifest(&sim, [0, 0], 3, 4);
     sim.run(async {
-        let (log, mut policy) =
-            (open(sim.platform(), small_segment_config()).await, Policy::default());
+        let log = open(sim.platform(), small_segment_config()).await;
+        let mut policy = Policy::default();
         policy.on_gap = OnGap::Skip;
         log.set_policy(policy);
         assert_eq!(poll(&log, From::Offset(0), 10, 1 << 20).await.unwrap().next_offset, 2);

@@ -30,7 +30,8 @@ fn simulate_previous_run(sim: &Sim, previous_run: PreviousShutdown, sizes: &[usi
 
 /// Returns the offsets of the batches that polls serve, skipping damage.
 async fn served_offsets(log: &Log) -> Vec<u64> {
-    let (mut next, mut offsets) = (log.watermarks().start(), Vec::new());
+    let mut next = log.watermarks().start();
+    let mut offsets = Vec::new();
     while next < log.watermarks().appended() {
         match poll(log, From::Offset(next), u32::MAX, 1 << 22).await {
             Ok(got) => {
@@ -171,7 +172,8 @@ fn a_crash_at_any_step_of_creating_a_segment_is_recovered() {
     let every = [(false, false), (false, true), (true, false), (true, true)];
     for (enforce_fsync, preallocate_segments) in every {
         let config = LogConfig { enforce_fsync, preallocate_segments, ..small_segment_config() };
-        let (mut stored, mut lost) = (0, 0);
+        let mut stored = 0;
+        let mut lost = 0;
         for step in 1.. {
             let mut completed = 0;
             for (seed, is_power_cut) in [(step, false), (step + 1_000, true), (step + 2_000, true)]

@@ -98,7 +98,8 @@ fn recovery_that_fails_at_any_step_loses_nothing_and_succeeds_on_retry() {
 /// turn. The log then grows past that segment's first offset, and the power fails.
 #[test]
 fn a_quarantined_segment_does_not_reappear_after_the_log_grows_past_it() {
-    let (mut nth, mut was_triggered) = (0, true);
+    let mut nth = 0;
+    let mut was_triggered = true;
     while was_triggered {
         nth += 1;
         for seed in 0..6 {

@@ -27,7 +27,8 @@ fn a_failed_retry_to_read_consumer_offsets_does_not_reset_them() {
         let fail = |code, op| {
             sim.disk().inject(Fault::fail(code).of(op).on("consumer_offsets").for_ever())
         };
-        let (opens, reads) = (fail(errno::EMFILE, IoOp::Open), fail(errno::EIO, IoOp::Read));
+        let opens = fail(errno::EMFILE, IoOp::Open);
+        let reads = fail(errno::EIO, IoOp::Read);
         let log = open(sim.platform(), small_segment_config()).await;
         for fault in [opens, reads] {
             assert!(sim.disk().hits(fault) > 0);
@@ -61,7 +62,8 @@ fn a_stored_offset_survives_an_earlier_failed_sync_of_its_directory() {
 /// were acknowledged as durable, so the open must fail.
 #[test]
 fn a_full_disk_fails_the_open_instead_of_hiding_synced_batches() {
-    let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync: true, ..small_segment_config() });
+    let sim = Sim::new(1);
+    let config = LogConfig { enforce_fsync: true, ..small_segment_config() };
     let model = append_batches_and_kill(&sim, config.clone(), &[100; 3]);
     let full = sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".log").for_ever());
     sim.run(async {
@@ -100,7 +102,8 @@ fn a_power_cut_while_recovery_rewrites_the_tail_is_not_reported_as_an_alteration
 #[test]
 fn a_tail_that_a_full_disk_cannot_rewrite_is_synced_before_it_is_served() {
     for seed in 0..8 {
-        let (sim, config) = (Sim::new(seed), small_segment_config());
+        let sim = Sim::new(seed);
+        let config = small_segment_config();
         append_batches_and_kill(&sim, config.clone(), &[5_000; 3]);
         sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".log").for_ever());
         let readable_end =

@@ -143,7 +143,8 @@ async fn append_until_poisoned(
 ) -> Option<(Log, AppendHistory, FaultId)> {
     let config = LogConfig { enforce_fsync: scenario.enforce_fsync, ..small_segment_config() };
     let log = open(sim.platform(), config).await;
-    let (mut rng, mut history) = (Rng::new(seed), AppendHistory::default());
+    let mut rng = Rng::new(seed);
+    let mut history = AppendHistory::default();
     let fault = Fault::fail(scenario.error_code)
         .of(scenario.op)
         .on(scenario.path_pattern)
@@ -325,7 +326,8 @@ fn a_reopen_waits_for_in_flight_writes_while_polls_are_still_served() {
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert!(matches!(lost.get().unwrap(), Err(AppendError::Poisoned(_))));
         let new = Rc::new(Cell::new(None));
-        let (old, put) = (log.clone(), Rc::clone(&new));
+        let old = log.clone();
+        let put = Rc::clone(&new);
         sim.platform().spawn().spawn(async move { put.set(Some(old.reopen().await)) });
         sim.clock().sleep(Duration::from_secs(60)).await;
         assert!(new.take().is_none(), "the write may still land");
@@ -419,8 +421,8 @@ fn a_partition_reopened_while_all_writes_fail_serves_its_durable_batches() {
                 sim.disk().lift(fault);
                 let full = sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).for_ever());
                 let _ = log.close().await;
-                let (durable, context) =
-                    (log.watermarks().durable(), format!("{scenario:?}, seed {seed}"));
+                let durable = log.watermarks().durable();
+                let context = format!("{scenario:?}, seed {seed}");
                 let promised = history.batches_that_must_survive(Ack::Durable);
                 for _ in 0..2 {
                     let report;

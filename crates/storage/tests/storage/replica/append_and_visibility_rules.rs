@@ -84,7 +84,8 @@ fn a_long_poll_ends_when_the_visible_end_moves() {
     sim.run(async {
         let (log, _) = open_replica(&sim).await;
         append_up_to(&log, 0, 2).await;
-        let (leader, second) = (log.clone(), sim.clock().sleep(Duration::from_secs(1)));
+        let leader = log.clone();
+        let second = sim.clock().sleep(Duration::from_secs(1));
         sim.platform().spawn().spawn(async move {
             second.await;
             leader.set_visible(1);
@@ -145,7 +146,8 @@ fn a_truncated_follower_ends_up_with_the_same_files_as_its_leader() {
         paths.map(|path| (sim.disk().contents(&path).unwrap(), path)).collect::<Vec<_>>()
     };
     for end in (0..=20).step_by(2) {
-        let (leader, follower) = (Sim::new(1), Sim::new(2));
+        let leader = Sim::new(1);
+        let follower = Sim::new(2);
         for (sim, diverges_to) in [(&leader, end), (&follower, 20)] {
             sim.run(async {
                 let (mut log, _) = open_replica(sim).await;

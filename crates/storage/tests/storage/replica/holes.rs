@@ -39,7 +39,8 @@ pub(crate) async fn extend_with_missing_offsets(log: &Log, start: u64, end: u64)
 /// Returns the offset ranges that the log cannot serve without a peer. Asserts that all other
 /// offsets hold the batches made by `leader_batch` for leader term 0.
 pub(crate) async fn missing_offset_ranges(log: &Log) -> Vec<(u64, u64)> {
-    let (mut holes, mut next) = (Vec::<Range<u64>>::new(), log.bounds().start);
+    let mut holes = Vec::<Range<u64>>::new();
+    let mut next = log.bounds().start;
     while next < log.bounds().end {
         next = match log.read_batches(query(From::Offset(next), 1, 1)).await {
             Ok(read) => {
@@ -145,12 +146,11 @@ fn missing_offsets_that_a_peer_has_are_served_and_copied_to_the_replica() {
 
 #[test]
 fn missing_offsets_beyond_the_visible_end_are_fetched_soon_after_they_become_visible() {
-    let (sim, committed) = (Sim::new(1), Arc::new(std::sync::OnceLock::new()));
+    let sim = Sim::new(1);
+    let committed = Arc::new(std::sync::OnceLock::new());
     sim.run(async {
-        let (log, known) = (
-            extend_with_missing_offsets(&open_replica(&sim).await.0, 0, 4).await,
-            Arc::clone(&committed),
-        );
+        let log = extend_with_missing_offsets(&open_replica(&sim).await.0, 0, 4).await;
+        let known = Arc::clone(&committed);
         let peer = FakePeer(move |_| known.get().is_none().then_some(SourceError::Behind));
         log.set_repair_source(Some(Arc::new(peer)));
         sleep_secs(&sim, 100).await;

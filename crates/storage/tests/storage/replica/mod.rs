@@ -56,7 +56,8 @@ pub(crate) async fn append_up_to(log: &Log, term: u64, end: u64) -> Vec<u8> {
 
 /// Returns the bytes of every batch in the log, including those beyond the visible end.
 pub(crate) async fn read_whole_log(log: &Log) -> Vec<u8> {
-    let (mut all, mut next) = (Vec::new(), log.bounds().start);
+    let mut all = Vec::new();
+    let mut next = log.bounds().start;
     while next < log.bounds().end {
         let read = log.read_batches(query(From::Offset(next), u32::MAX, 1 << 20)).await.unwrap();
         read.pieces.iter().for_each(|piece| all.extend_from_slice(piece.as_ref()));

@@ -16,7 +16,8 @@ fn a_truncation_that_is_interrupted_twice_becomes_durable() {
     // The seed decides whether an operation in flight takes effect.
     for seed in 0..8 {
         let sim = Sim::new(seed);
-        let (disk, kept) = (sim.disk(), leader_batch(0, 0));
+        let disk = sim.disk();
+        let kept = leader_batch(0, 0);
         let log = sim.run(async {
             let (log, _) = open_replica(&sim).await;
             append_up_to(&log, 0, 6).await;
@@ -66,7 +67,8 @@ fn a_truncation_that_is_interrupted_before_a_hole_is_not_reported_as_an_altered_
 #[test]
 fn a_roll_does_not_continue_after_a_trim_has_failed_to_sync_the_directory() {
     let sim = Sim::new(1);
-    let (disk, pause) = (sim.disk(), || sim.clock().sleep(Duration::from_secs(1)));
+    let disk = sim.disk();
+    let pause = || sim.clock().sleep(Duration::from_secs(1));
     let stored = sim.run(async {
         let (log, _) = open_replica(&sim).await;
         append_up_to(&log, 0, 14).await;

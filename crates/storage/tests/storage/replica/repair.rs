@@ -113,13 +113,14 @@ fn a_damaged_or_possibly_diverged_repair_source_is_not_used() {
 
 #[test]
 fn a_scrub_respects_its_rate_limit_and_replaces_a_lost_manifest() {
-    let (sim, manifest) = (Sim::new(1), default_location().dir.join("manifest"));
+    let sim = Sim::new(1);
+    let manifest = default_location().dir.join("manifest");
     sim.run(async {
         let model =
             append_batches_and_close(sim.platform(), small_segment_config(), &[300_000; 10]).await;
         let bytes: usize = model.batches.iter().map(|(bytes, _)| bytes.len()).sum();
-        let (log, began_us) =
-            (open(sim.platform(), small_segment_config()).await, sim.clock().now_us());
+        let log = open(sim.platform(), small_segment_config()).await;
+        let began_us = sim.clock().now_us();
         sim.disk().delete(&manifest).unwrap();
         assert_eq!(scrub_and_count_damaged_and_repaired(&log, bytes as u64 / 10).await, (1, 1));
         assert_eq!((sim.clock().now_us() - began_us) / 1_000_000, 10);
@@ -129,7 +130,8 @@ fn a_scrub_respects_its_rate_limit_and_replaces_a_lost_manifest() {
 
 #[test]
 fn a_scrub_rewrites_damaged_consumer_offsets() {
-    let (sim, file) = (Sim::new(1), default_location().dir.join("consumer_offsets"));
+    let sim = Sim::new(1);
+    let file = default_location().dir.join("consumer_offsets");
     sim.run(async {
         append_batches_and_close(sim.platform(), small_segment_config(), &[1_000; 3]).await;
         let log = open(sim.platform(), small_segment_config()).await;

@@ -14,8 +14,8 @@ use crate::common::*;
 
 /// Opens a log and appends `count` batches of three messages. A segment holds 54 messages.
 async fn log_with_batches(sim: &Sim, count: u64, ack: Ack) -> (Log, LogModel) {
-    let (log, mut model) =
-        (open(sim.platform(), small_segment_config()).await, LogModel::default());
+    let log = open(sim.platform(), small_segment_config()).await;
+    let mut model = LogModel::default();
     for tag in 0..count {
         let bytes = batch(tag, &[20_000; 3]);
         model.push(bytes.clone(), append_and_flush(&log, &bytes, ack).await);
@@ -347,7 +347,8 @@ fn a_start_that_is_not_stored_survives_reopening_the_partition() {
 fn statistics_leave_out_deleted_batches() {
     let sim = Sim::new(1);
     let assert_statistics = async |log: &Log, start: u64| {
-        let (figures, batch_bytes) = (log.figures().await, batch(0, &[20_000; 3]).len() as u64);
+        let figures = log.figures().await;
+        let batch_bytes = batch(0, &[20_000; 3]).len() as u64;
         let expected = (120 - start, (40 - start / 3) * batch_bytes, 0);
         assert_eq!((figures.messages, figures.bytes, figures.unmeasured_segments), expected);
         assert_eq!(log.stats().readable_messages, 120 - start);

@@ -39,7 +39,8 @@ fn a_log_that_was_once_tiered_is_not_truncated() {
 #[test]
 fn a_segment_whose_removal_was_not_synced_does_not_return() {
     for seed in 0..72 {
-        let (nth_sync, nth_open) = (1 + seed % 3, 1 + seed / 3 % 3);
+        let nth_sync = 1 + seed % 3;
+        let nth_open = 1 + seed / 3 % 3;
         let sim = Sim::new(seed);
         let end = sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;

@@ -428,8 +428,8 @@ fn retention_deletes_old_or_excess_segments_only_after_they_are_consumed() {
 
 /// Writes three sealed segments and an active one, and opens the log again, with none measured.
 async fn reopened_log_with_three_sealed_segments(sim: &Sim) -> (Log, LogModel) {
-    let (log, mut model) =
-        (open(sim.platform(), small_segment_config()).await, LogModel::default());
+    let log = open(sim.platform(), small_segment_config()).await;
+    let mut model = LogModel::default();
     append_batches(&log, &mut model, 56).await;
     log.close().await.unwrap();
     assert_eq!(segment_offsets(sim).len(), 4);

@@ -185,7 +185,8 @@ fn a_trim_that_cannot_store_the_manifest_deletes_nothing() {
             let log = open(sim.platform(), small_segment_config()).await;
             let mut model = LogModel::default();
             append_batches(&log, &mut model, 40).await;
-            let (before, removals) = (segment_offsets(&sim), sim.disk().count(IoOp::Remove));
+            let before = segment_offsets(&sim);
+            let removals = sim.disk().count(IoOp::Remove);
             let fault = sim.disk().inject(Fault::fail(code).of(op).on("manifest").for_ever());
             let error = log.trim(u64::MAX).await.unwrap_err();
             assert!(
@@ -347,7 +348,8 @@ fn a_close_waits_until_a_trim_has_deleted_its_files() {
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert_eq!(sim.disk().hits(stall), 1);
         let closed = Rc::new(Cell::new(false));
-        let (closing, done) = (log.clone(), Rc::clone(&closed));
+        let closing = log.clone();
+        let done = Rc::clone(&closed);
         sim.platform().spawn().spawn(async move {
             closing.close().await.unwrap();
             done.set(true);
@@ -377,8 +379,10 @@ fn polls_during_a_trim_begin_at_the_requested_offset_or_at_the_new_log_start() {
             append_batches(&log, &mut model, 75).await;
             let running = Rc::new(Cell::new(4));
             for reader in 0..4 {
-                let (log, model) = (log.clone(), model.clone());
-                let (running, mut rng) = (Rc::clone(&running), Rng::new(seed * 10 + reader));
+                let log = log.clone();
+                let model = model.clone();
+                let running = Rc::clone(&running);
+                let mut rng = Rng::new(seed * 10 + reader);
                 sim.platform().spawn().spawn(async move {
                     for _ in 0..30 {
                         let wanted = rng.below(model.end_offset());

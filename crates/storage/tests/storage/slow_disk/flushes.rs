@@ -8,7 +8,8 @@ const MB: u64 = 1_000_000;
 
 /// Two shards with two partitions each, on a device that writes 1 GB/s into its cache.
 fn two_shards(flush_bytes_per_second: Option<u64>) -> [TestShard; 2] {
-    let (sim, devices) = (Rc::new(Sim::new(1)), Devices::default());
+    let sim = Rc::new(Sim::new(1));
+    let devices = Devices::default();
     let shards = [0..2, 2..4].map(|logs| TestShard::with_devices(Rc::clone(&sim), &devices, logs));
     sim.disk().set_throughput(100_000, 1_000 * MB);
     flush_bytes_per_second.into_iter().for_each(|rate| sim.disk().set_flush_rate(rate));
@@ -25,15 +26,16 @@ struct Outcome {
 }
 
 fn append_for(shards: &[TestShard; 2], millis: u64) -> Outcome {
-    let (sim, began) = (&shards[0].sim, shards[0].sim.clock().elapsed());
+    let sim = &shards[0].sim;
+    let began = shards[0].sim.clock().elapsed();
     let produce = |(shard, at): (&TestShard, usize)| {
         shard.spawn_producer(at..at + 1, MB as usize, Ack::Written, 0)
     };
     let latencies: Vec<_> = shards.iter().flat_map(|it| [(it, 0), (it, 1)]).map(produce).collect();
     shards[0].run_ms_and_measure_rates(millis);
     shards.iter().for_each(|shard| shard.is_stopped.set(true));
-    let (stopped, syncs) =
-        (sim.clock().elapsed(), shards.iter().map(|it| it.shared.counts().syncs).sum());
+    let stopped = sim.clock().elapsed();
+    let syncs = shards.iter().map(|it| it.shared.counts().syncs).sum();
     for log in shards.iter().flat_map(|shard| &shard.logs) {
         sim.run(log.flush(Ack::Durable)).unwrap();
     }
@@ -89,7 +91,8 @@ fn a_hung_sync_stops_neither_the_appends_nor_the_flushes_of_other_partitions() {
     assert_eq!(shard.shared.counts().syncs, 1);
     let sends = shard.spawn_producer(1..2, MB as usize, Ack::Written, 10_000);
     shard.run_ms_and_measure_rates(400);
-    let (sent, synced) = (sends.take().len(), shard.logs[1].watermarks().durable());
+    let sent = sends.take().len();
+    let synced = shard.logs[1].watermarks().durable();
     assert!(sent >= 20 && synced >= 10, "{sent} sent, {synced} synced");
 }
 

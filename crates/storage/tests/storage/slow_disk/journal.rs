@@ -107,8 +107,8 @@ fn a_flush_or_the_end_of_traffic_drains_the_journal() {
 #[test]
 fn periodic_bursts_need_a_bounded_number_of_writes_with_the_automatic_journal() {
     for (pause, max_writes) in [(3_000, 250), (25_000, 700)] {
-        let (shard, bytes) =
-            (TestShard::new(600, DISK_IOPS_PER_SHARD).with_automatic_journal(), batch(1, &[500]));
+        let shard = TestShard::new(600, DISK_IOPS_PER_SHARD).with_automatic_journal();
+        let bytes = batch(1, &[500]);
         let burst = || {
             let before = shard.sim.disk().count(IoOp::Write);
             for log in &shard.logs {

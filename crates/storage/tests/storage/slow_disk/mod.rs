@@ -72,7 +72,8 @@ impl TestShard {
 
     /// Makes the shard create its journal when it is first needed, as the engine does.
     fn with_automatic_journal(self) -> TestShard {
-        let (journal, spawn) = (self.journal.clone(), self.sim.platform().spawn().clone());
+        let journal = self.journal.clone();
+        let spawn = self.sim.platform().spawn().clone();
         self.journal.automate(move || {
             spawn.spawn(async move {
                 let mut config = JournalConfig::new("/0.journal".into(), 64 << 20, 1);
@@ -86,8 +87,10 @@ impl TestShard {
 
     /// Repeats `request` until the shard is stopped.
     fn spawn_request_loop(&self, mut request: impl AsyncFnMut() + 'static) -> LatenciesMs {
-        let (latencies, clock) = (LatenciesMs::default(), self.sim.clock().clone());
-        let (seen, is_stopped) = (Rc::clone(&latencies), Rc::clone(&self.is_stopped));
+        let latencies = LatenciesMs::default();
+        let clock = self.sim.clock().clone();
+        let seen = Rc::clone(&latencies);
+        let is_stopped = Rc::clone(&self.is_stopped);
         self.sim.platform().spawn().spawn(async move {
             while !is_stopped.get() {
                 let began = clock.elapsed();
@@ -106,8 +109,10 @@ impl TestShard {
         ack: Ack,
         pause_us: u64,
     ) -> LatenciesMs {
-        let (clock, bytes) = (self.sim.clock().clone(), batch(1, &[bytes]));
-        let (logs, mut sent) = (self.logs[partitions].to_vec(), 0);
+        let clock = self.sim.clock().clone();
+        let bytes = batch(1, &[bytes]);
+        let logs = self.logs[partitions].to_vec();
+        let mut sent = 0;
         self.spawn_request_loop(async move || {
             let reply = append(&logs[sent % logs.len()], &bytes, ack);
             sent += 1;

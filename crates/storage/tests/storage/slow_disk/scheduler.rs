@@ -47,7 +47,8 @@ fn bulk_producers_get_the_bandwidth_with_smooth_backpressure() {
 fn a_durable_append_and_a_cold_poll_overtake_bulk_writes() {
     let (shard, _) = saturated_shard(DISK_IOPS_PER_SHARD);
     let durable = shard.spawn_producer(5..6, 100, Ack::Durable, 200);
-    let (log, mut offset) = (shard.logs[4].clone(), 300);
+    let log = shard.logs[4].clone();
+    let mut offset = 300;
     let polls = shard.spawn_request_loop(async move || {
         offset = (offset + 293) % 300;
         assert_eq!(poll(&log, From::Offset(offset), 1, 1).await.unwrap().message_count, 1);
@@ -105,7 +106,8 @@ fn a_high_latency_device_gets_a_deep_queue() {
     let sim = Sim::new(1);
     sim.disk().inject(Fault::delay(Duration::from_millis(15)).of(IoOp::Write).for_ever());
     sim.run(async {
-        let (log, bytes) = (open(sim.platform(), LogConfig::default()).await, batch(1, &[1 << 20]));
+        let log = open(sim.platform(), LogConfig::default()).await;
+        let bytes = batch(1, &[1 << 20]);
         let began = sim.clock().elapsed();
         (0..96).for_each(|_| _ = append(&log, &bytes, Ack::Appended));
         log.flush(Ack::Written).await.unwrap();

@@ -9,7 +9,8 @@ fn a_roll_does_not_stall_appends_for_a_whole_segment_flush() {
     sim.disk().set_flush_rate(500_000_000);
     sim.run(async {
         let config = LogConfig { segment_bytes: 192 << 20, ..LogConfig::default() };
-        let (log, bytes) = (open(sim.platform(), config).await, batch(1, &[1_000_000]));
+        let log = open(sim.platform(), config).await;
+        let bytes = batch(1, &[1_000_000]);
         let mut slowest = Duration::ZERO;
         while log.stats().segments < 2 {
             let began = sim.clock().elapsed();

@@ -17,7 +17,8 @@ struct TestServer {
 
 impl TestServer {
     fn new(shards: usize, partitions: usize) -> TestServer {
-        let (sim, devices) = (Rc::new(Sim::new(shards as u64)), Devices::default());
+        let sim = Rc::new(Sim::new(shards as u64));
+        let devices = Devices::default();
         let partitions_per_shard = partitions.div_ceil(shards);
         let first = |shard: usize| (shard * (partitions_per_shard + 1)) as u64;
         let shards = (0..shards)
@@ -156,7 +157,8 @@ fn shards_get_equal_bandwidth_whatever_their_load() {
     }
     server.shards[0].run_ms_and_measure_rates(500);
     let (_, written) = server.measure_latency_and_bytes_written(1_000);
-    let (least, most) = (written.iter().min().unwrap(), written.iter().max().unwrap());
+    let least = written.iter().min().unwrap();
+    let most = written.iter().max().unwrap();
     assert!(10 * least >= 8 * most, "{written:?}");
 }
 

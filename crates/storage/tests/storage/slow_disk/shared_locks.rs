@@ -12,7 +12,8 @@ const REQUESTS_PER_CLIENT: u64 = 48;
 /// a request every few milliseconds. The first requests are not counted.
 fn locks_per_request(request: impl AsyncFn(&Log) + Clone + 'static) -> [f64; 3] {
     [2, 16, 64].map(|count| {
-        let (sim, devices) = (Rc::new(Sim::new(count)), Devices::default());
+        let sim = Rc::new(Sim::new(count));
+        let devices = Devices::default();
         let shards: Vec<_> = (0..count)
             .map(|at| TestShard::with_devices(Rc::clone(&sim), &devices, at..at + 1))
             .collect();
@@ -22,8 +23,9 @@ fn locks_per_request(request: impl AsyncFn(&Log) + Clone + 'static) -> [f64; 3] 
         }
         let requests = Rc::new(Cell::new(0));
         for shard in &shards {
-            let (log, request, clock) =
-                (shard.logs[0].clone(), request.clone(), sim.clock().clone());
+            let log = shard.logs[0].clone();
+            let request = request.clone();
+            let clock = sim.clock().clone();
             let requests = Rc::clone(&requests);
             shard.spawn_request_loop(async move || {
                 request(&log).await;

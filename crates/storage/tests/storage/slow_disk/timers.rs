@@ -28,7 +28,8 @@ fn unsynced_age_ms(shard: &TestShard) -> u64 {
 fn a_lone_batch_is_synced_once_after_the_interval_despite_a_long_flush_delay() {
     for is_journaled in [false, true] {
         let shard = shard_with_sync_timer(0, DISK_IOPS_PER_SHARD);
-        let (sim, journal) = (&shard.sim, shard.journal.clone());
+        let sim = &shard.sim;
+        let journal = shard.journal.clone();
         if is_journaled {
             let mut config = JournalConfig::new("/0.journal".into(), 1 << 20, 1);
             config.direct_partitions = 0;
@@ -130,8 +131,8 @@ fn on_a_saturated_disk_the_unsynced_age_grows_and_appends_keep_their_rate() {
         shard.run_ms_and_measure_rates(5_000).1
     };
     let shard = shard_with_sync_timer(200, 2 * DISK_IOPS_PER_SHARD);
-    let (with, without) =
-        (saturate(&shard), saturate(&TestShard::new(200, 2 * DISK_IOPS_PER_SHARD)));
+    let with = saturate(&shard);
+    let without = saturate(&TestShard::new(200, 2 * DISK_IOPS_PER_SHARD));
     assert!(with * 100 >= without * 97, "{with} and {without} bytes/s");
     assert!(shard.shared.counts().syncs >= 40, "the syncs are not starved either");
     assert!(unsynced_age_ms(&shard) > 9_000);
@@ -163,7 +164,8 @@ fn many_partitions_are_synced_soon_beside_a_durable_producer_that_keeps_its_rate
         assert!(unsynced_age_ms(&shard) < 5, "only the producer's append in flight is unsynced");
         in_first_second
     };
-    let (with, without) = (sends_while_syncs_are_due(true), sends_while_syncs_are_due(false));
+    let with = sends_while_syncs_are_due(true);
+    let without = sends_while_syncs_are_due(false);
     assert!(with * 10 >= without * 9, "{with} and {without} sends");
 }
 
@@ -173,7 +175,9 @@ fn reads_that_saturate_the_disk_earn_syncs() {
     shard.sim.disk().set_throughput(100_000, 2_000_000_000);
     let (read, idle) = shard.logs.split_at(10);
     for log in read {
-        let (log, bytes, mut offset) = (log.clone(), batch(1, &[1_000_000]), 0);
+        let log = log.clone();
+        let bytes = batch(1, &[1_000_000]);
+        let mut offset = 0;
         (0..10).for_each(|_| _ = shard.sim.run(append_and_flush(&log, &bytes, Ack::Durable)));
         shard.spawn_request_loop(async move || {
             offset = (offset + 1) % 10;

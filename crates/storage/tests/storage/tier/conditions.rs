@@ -71,7 +71,8 @@ impl TestWorld {
     /// Returns a node whose partition is in `condition`, and a snapshot of the files that an
     /// operator would restore to bring the partition back into service.
     async fn start_node_in_condition(&self, condition: Condition) -> (TestNode, DiskSnapshot) {
-        let (older, config) = (self.snapshot_disk(), LogConfig::default());
+        let older = self.snapshot_disk();
+        let config = LogConfig::default();
         if let Condition::Reconciling | Condition::Starting = condition {
             let delay = Duration::from_secs((condition == Condition::Starting).into());
             self.store.set_rule(move |_, key| {
@@ -84,7 +85,8 @@ impl TestWorld {
         let mut node = self.start_node().await;
         self.append_segment(&node, &mut LogModel::default(), 1, 100).await;
         node.log.close().await.unwrap();
-        let (files, shared) = (self.snapshot_disk(), node.shared.clone());
+        let files = self.snapshot_disk();
+        let shared = node.shared.clone();
         let inject = |op, file| {
             self.sim.disk().inject(Fault::fail(errno::EMFILE).of(op).on(file).for_ever());
         };
@@ -323,7 +325,8 @@ fn with_a_hung_store_an_append_and_close_wait_5_s_only_in_the_first_log_a_shard_
         node.log.close().await.unwrap();
         world.start_store_outage(Duration::from_secs(600));
         for (offset, seconds) in [(10, 5), (11, 0)] {
-            let (began, shared) = (world.sim.clock().elapsed(), node.shared.clone());
+            let began = world.sim.clock().elapsed();
+            let shared = node.shared.clone();
             let log = Log::open(shared, default_location(), LogConfig::default()).await.unwrap().0;
             let reply = append(&log, &batch(0, &[1]), Ack::Appended);
             log.close().await.unwrap();
@@ -391,7 +394,8 @@ async fn create_directory_older_than_bucket(world: &TestWorld) {
     let node = world.start_node().await;
     world.run_operation(&node.log, Operation::Append).await.unwrap();
     node.log.close().await.unwrap();
-    let (older, node) = (world.snapshot_disk(), world.start_node().await);
+    let older = world.snapshot_disk();
+    let node = world.start_node().await;
     world.append_segment(&node, &mut LogModel::default(), 5, 1_000).await;
     node.log.close().await.unwrap();
     world.restore_disk(&older);
@@ -495,7 +499,8 @@ fn retention_during_an_outage_waits_only_if_consumer_offsets_must_be_restored() 
             }
             world.sleep_secs(70).await;
             log.close().await.unwrap();
-            let (disk, file) = (world.sim.disk(), default_location().dir.join("consumer_offsets"));
+            let disk = world.sim.disk();
+            let file = default_location().dir.join("consumer_offsets");
             has_consumer.then(|| disk.delete(&file).unwrap());
             is_damaged.then(|| disk.put(&file, &[7; 8192]).unwrap());
             for (run, is_store_down) in [true, true, true, false].into_iter().enumerate() {

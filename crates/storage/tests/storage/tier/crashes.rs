@@ -59,7 +59,8 @@ fn an_interrupted_eviction_is_not_rolled_back_by_a_power_cut_after_recovery() {
     let mut finished = 0;
     for seed in 0..16 {
         let world = TestWorld::new();
-        let (disk, mut model) = (world.sim.disk(), LogModel::default());
+        let disk = world.sim.disk();
+        let mut model = LogModel::default();
         let ended = world.sim.run_until_halt(100_000, async {
             let node = world.open_node_without_claiming_bucket().await;
             world.append_segment(&node, &mut model, 5, 1_000).await;
@@ -98,10 +99,8 @@ fn an_interrupted_eviction_is_not_rolled_back_by_a_power_cut_after_recovery() {
 fn a_restore_that_is_interrupted_at_any_step_can_be_repeated() {
     for steps in 0.. {
         let world = TestWorld::new();
-        let (store, before) = (
-            world.store.shared(),
-            world.sim.run(world.start_with_evicted_segments(2)).1.end_offset(),
-        );
+        let store = world.store.shared();
+        let before = world.sim.run(world.start_with_evicted_segments(2)).1.end_offset();
         world.sim.disk().process_kill(1);
         let restore = async |owner| {
             let (catalog, ()) = take_over(&*store, owner, 0, |_| Ok::<_, TierError>(())).await?;

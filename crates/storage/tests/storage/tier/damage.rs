@@ -23,7 +23,8 @@ pub(super) fn modify_object(world: &TestWorld, key: &str, modify: impl FnOnce(&m
 
 /// Polls the whole log, skipping damage. Returns the offset ranges that are reported as corrupt.
 pub(super) async fn offset_ranges_reported_corrupt(node: &TestNode) -> Vec<(u64, u64)> {
-    let (mut next, mut lost) = (node.log.watermarks().start(), Vec::new());
+    let mut next = node.log.watermarks().start();
+    let mut lost = Vec::new();
     while next < node.log.readable_end() {
         next = match poll(&node.log, From::Offset(next), u32::MAX, 1 << 20).await {
             Ok(got) => got.batches().last().unwrap().header().end_offset().unwrap(),
@@ -62,7 +63,8 @@ fn object_damage_is_reported_with_a_resume_offset_even_without_verify_reads() {
     for (damage, expected) in rows {
         let world = TestWorld::new();
         world.sim.run(async {
-            let (node, mut model) = (world.start_node().await, LogModel::default());
+            let node = world.start_node().await;
+            let mut model = LogModel::default();
             for _ in 0..3 {
                 world.append_segment(&node, &mut model, 5, 40_000).await;
             }
@@ -92,7 +94,8 @@ fn a_damaged_header_between_index_entries_loses_only_one_batch() {
     for loses_manifests in [false, true] {
         let world = TestWorld::new();
         world.sim.run(async {
-            let (node, mut model) = (world.start_node().await, LogModel::default());
+            let node = world.start_node().await;
+            let mut model = LogModel::default();
             for _ in 0..2 {
                 // A batch has 4,352 bytes.
                 world.append_segment(&node, &mut model, 100, 2_000).await;
@@ -165,7 +168,8 @@ fn a_missing_object_is_reported_as_corrupt_until_it_is_restored() {
 fn a_missing_or_damaged_index_is_rebuilt() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, LogModel::default());
+        let node = world.start_node().await;
+        let mut model = LogModel::default();
         world.append_segment(&node, &mut model, 30, 100_000).await;
         world.append_segment(&node, &mut model, 30, 100_000).await;
         let [missing, damaged] = [0, 1].map(|segment| world.object_key(segment, FileKind::Index));
@@ -180,8 +184,8 @@ fn a_missing_or_damaged_index_is_rebuilt() {
 fn a_damaged_local_segment_is_uploaded_unchanged_and_flagged() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) =
-            (world.open_node_without_claiming_bucket().await, LogModel::default());
+        let node = world.open_node_without_claiming_bucket().await;
+        let mut model = LogModel::default();
         world.append_segment(&node, &mut model, 5, 1_000).await;
         world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
         let file = world.sim.disk().contents(log_file(0)).unwrap();
@@ -217,7 +221,8 @@ fn a_lost_or_damaged_bucket_manifest_is_replaced_from_the_local_copy() {
 
 #[test]
 fn a_damaged_copy_of_the_bucket_manifest_is_reported_and_fetched_again() {
-    let (world, copy) = (TestWorld::new(), default_location().dir.join(MANIFEST_COPY_FILE));
+    let world = TestWorld::new();
+    let copy = default_location().dir.join(MANIFEST_COPY_FILE);
     world.sim.run(async {
         let (node, model) = world.start_with_evicted_segments(2).await;
         node.log.close().await.unwrap();
@@ -267,8 +272,8 @@ fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
     world.sim.run(async {
         world.start_with_evicted_segments(2).await.0.log.close().await.unwrap();
         world.sim.disk().files().iter().for_each(|file| world.sim.disk().delete(file).unwrap());
-        let (before, node) =
-            (world.bucket_manifest(), world.open_node_without_claiming_bucket().await);
+        let before = world.bucket_manifest();
+        let node = world.open_node_without_claiming_bucket().await;
         world.append_segment(&node, &mut LogModel::default(), 10, 1_000).await;
         world.claim_bucket(&node).await.unwrap();
         world.sleep_secs(60).await;
@@ -296,8 +301,10 @@ fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
 /// Splits the five-batch local segment `base` into two files, as a repair would if it could not
 /// recover batch number `lost`.
 pub(super) fn simulate_lossy_repair(world: &TestWorld, base: u64, lost: usize) {
-    let (disk, file) = (world.sim.disk(), world.sim.disk().contents(log_file(base)).unwrap());
-    let (before, after) = (&file[..lost * 2_352], &file[(lost + 1) * 2_352..]);
+    let disk = world.sim.disk();
+    let file = world.sim.disk().contents(log_file(base)).unwrap();
+    let before = &file[..lost * 2_352];
+    let after = &file[(lost + 1) * 2_352..];
     disk.delete(log_file(base)).unwrap();
     disk.delete(index_file(base)).unwrap();
     (lost > 0).then(|| disk.put(log_file(base), before).unwrap());
@@ -309,7 +316,8 @@ fn the_files_of_a_segment_that_a_repair_has_split_are_evicted_together() {
     let mut world = TestWorld::new();
     world.config.local_bytes = 20_000;
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, LogModel::default());
+        let node = world.start_node().await;
+        let mut model = LogModel::default();
         world.append_segment(&node, &mut model, 5, 1_000).await;
         node.log.close().await.unwrap();
         simulate_lossy_repair(&world, 0, 2);
@@ -327,7 +335,8 @@ fn a_gap_after_the_last_published_segment_does_not_stop_the_uploads() {
     let mut world = TestWorld::new();
     world.config.local_bytes = u64::MAX;
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, LogModel::default());
+        let node = world.start_node().await;
+        let mut model = LogModel::default();
         world.append_segment(&node, &mut model, 5, 1_000).await;
         world.inject_store_fault(StoreOp::Put, StoreFault::Fail(Duration::ZERO), u64::MAX);
         world.append_segment(&node, &mut model, 5, 1_000).await;

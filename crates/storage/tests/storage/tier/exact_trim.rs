@@ -12,7 +12,8 @@ use crate::common::{append_and_flush, assert_visible_offsets, batch, default_loc
 
 /// Replaces the partition's files with those of a restore from the bucket, and starts a node.
 async fn restore(world: &TestWorld) -> TestNode {
-    let (store, dir) = (world.store.shared(), default_location().dir);
+    let store = world.store.shared();
+    let dir = default_location().dir;
     let (catalog, ()) = take_over(&*store, 2, 0, |_| Ok::<_, TierError>(())).await.unwrap();
     world.bucket_owner.set(Owner { id: 2, sequence: catalog.sequence, is_claimed: true });
     let manifest = claim_published_manifest(&*store, 3, catalog.generation).await.unwrap();

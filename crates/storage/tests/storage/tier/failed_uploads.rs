@@ -12,7 +12,8 @@ use crate::common::{LogModel, log_file, poll, segment_offsets};
 
 /// Starts a node with one published segment, and seals four more while the store is away.
 async fn start_with_four_segments_to_upload(world: &TestWorld) -> (TestNode, LogModel) {
-    let (node, mut model) = (world.start_node().await, LogModel::default());
+    let node = world.start_node().await;
+    let mut model = LogModel::default();
     world.append_segment(&node, &mut model, 5, 1_000).await;
     world.start_store_outage(Duration::ZERO);
     for _ in 0..4 {

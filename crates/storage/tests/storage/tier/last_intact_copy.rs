@@ -12,7 +12,9 @@ use crate::common::{index_file, log_file, poll, segment_offsets, stamp_batch_hea
 
 /// Returns the offsets that a consumer receives if it skips damage.
 async fn served_offsets(node: &TestNode) -> Vec<u64> {
-    let (mut policy, mut offsets, mut next) = (Policy::default(), Vec::new(), 0);
+    let mut policy = Policy::default();
+    let mut offsets = Vec::new();
+    let mut next = 0;
     policy.on_gap = OnGap::Skip;
     node.log.set_policy(policy);
     while next < node.log.bounds().end {
@@ -168,11 +170,9 @@ fn a_segment_file_that_was_empty_when_uploaded_can_be_restored() {
     for stamped_us in [None, Some(77), Some(u64::MAX / 4)] {
         let world = TestWorld::new();
         world.sim.run(async {
-            let (node, mut model, disk) = (
-                world.open_node_without_claiming_bucket().await,
-                LogModel::default(),
-                world.sim.disk(),
-            );
+            let node = world.open_node_without_claiming_bucket().await;
+            let mut model = LogModel::default();
+            let disk = world.sim.disk();
             for _ in 0..3 {
                 world.append_segment(&node, &mut model, 5, 1_000).await;
             }
@@ -202,7 +202,8 @@ fn damage_is_recorded_before_a_poll_reports_it() {
     for (world, is_local) in [(TestWorld::new(), false), (TestWorld::without_eviction(), true)] {
         world.sim.run(async {
             world.create_closed_log_with_published_segments().await;
-            let (node, disk) = (world.start_node().await, world.sim.disk());
+            let node = world.start_node().await;
+            let disk = world.sim.disk();
             world.sleep_secs(2).await;
             flip_bit_in_object(&world, &world.object_key(1, FileKind::Log));
             is_local.then(|| disk.overwrite(log_file(10), 3_000, b"damage").unwrap());
@@ -221,7 +222,8 @@ fn a_timestamp_lookup_past_a_damaged_file_succeeds_if_the_next_object_is_missing
     let world = TestWorld::without_eviction();
     world.sim.run(async {
         let model = world.create_closed_log_with_published_segments().await;
-        let (node, disk) = (world.start_node().await, world.sim.disk());
+        let node = world.start_node().await;
+        let disk = world.sim.disk();
         world.sleep_secs(2).await;
         disk.put(log_file(10), &[]).unwrap();
         // Make repairs fail, so that the file stays damaged.
@@ -252,8 +254,9 @@ fn a_scrub_does_not_count_a_postponed_repair_as_failed() {
 /// Writes four segments, and deletes the `missing` ones before the first upload. Returns the bytes
 /// of all four.
 async fn upload_with_missing_segments(world: &TestWorld, missing: &[u64]) -> [Vec<u8>; 4] {
-    let (node, mut model, disk) =
-        (world.open_node_without_claiming_bucket().await, LogModel::default(), world.sim.disk());
+    let node = world.open_node_without_claiming_bucket().await;
+    let mut model = LogModel::default();
+    let disk = world.sim.disk();
     for _ in 0..4 {
         world.append_segment(&node, &mut model, 5, 1_000).await;
     }
@@ -286,7 +289,8 @@ fn files_deleted_before_their_upload_can_be_restored_in_any_order() {
     for (missing, at_once) in cases.into_iter().flat_map(|it| [(it, 1), (it, 4)]) {
         let world = TestWorld::new();
         world.sim.run(async {
-            let (files, mut left) = (upload_with_missing_segments(&world, missing).await, missing);
+            let files = upload_with_missing_segments(&world, missing).await;
+            let mut left = missing;
             for returned in missing.chunks(at_once) {
                 for base in returned {
                     world.sim.disk().put(log_file(*base), &files[*base as usize / 10]).unwrap();
@@ -329,7 +333,8 @@ fn a_file_restored_between_upload_and_eviction_is_uploaded() {
 fn a_restored_file_that_overlaps_adjacent_segments_is_kept_but_not_served() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let (files, disk) = (upload_with_missing_segments(&world, &[10]).await, world.sim.disk());
+        let files = upload_with_missing_segments(&world, &[10]).await;
+        let disk = world.sim.disk();
         let [before, own, after, _] =
             files.each_ref().map(|it| BatchHeader::parse(it).unwrap().base_timestamp);
         let file =

@@ -65,7 +65,8 @@ fn a_lost_manifest_is_reported_with_or_without_a_bucket_manifest_copy() {
 #[test]
 fn an_outdated_manifest_does_not_lose_the_active_segment() {
     for (messages, has_copy) in [(0, true), (0, false), (1, true), (1, false)] {
-        let (world, manifest) = (TestWorld::new(), default_location().dir.join("manifest"));
+        let world = TestWorld::new();
+        let manifest = default_location().dir.join("manifest");
         world.sim.run(async {
             let (node, mut model) = world.start_with_evicted_segments(1).await;
             let bytes = batch(1, &[10]);
@@ -73,8 +74,8 @@ fn an_outdated_manifest_does_not_lose_the_active_segment() {
                 model.push(bytes.clone(), append_and_flush(&node.log, &bytes, Ack::Durable).await);
             }
             node.log.close().await.unwrap();
-            let (older, node) =
-                (world.sim.disk().contents(&manifest).unwrap(), world.start_node().await);
+            let older = world.sim.disk().contents(&manifest).unwrap();
+            let node = world.start_node().await;
             world.append_segment(&node, &mut model, 5, 1_000).await;
             world.append_segment(&node, &mut model, 5, 1_000).await;
             model.push(bytes.clone(), append_and_flush(&node.log, &bytes, Ack::Durable).await);
@@ -100,8 +101,9 @@ fn an_outdated_directory_given_the_latest_bucket_manifest_appends_at_the_buckets
         let mut world = TestWorld::new();
         world.config.local_bytes = local_bytes;
         world.sim.run(async {
-            let (node, mut model, disk) =
-                (world.start_node().await, LogModel::default(), world.sim.disk());
+            let node = world.start_node().await;
+            let mut model = LogModel::default();
+            let disk = world.sim.disk();
             let bytes = batch(1, &[10]);
             model.push(bytes.clone(), append_and_flush(&node.log, &bytes, Ack::Durable).await);
             let older: Vec<_> =
@@ -138,13 +140,14 @@ fn an_outdated_directory_given_the_latest_bucket_manifest_appends_at_the_buckets
 fn a_lost_directory_is_served_from_the_bucket_and_writable_once_the_loss_is_accepted() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let ((node, mut model), disk) =
-            (world.start_with_evicted_segments(1).await, world.sim.disk());
+        let (node, mut model) = world.start_with_evicted_segments(1).await;
+        let disk = world.sim.disk();
         node.log.store_offset(consumer(1), 5, Ack::Durable).await.unwrap();
         world.append_segment(&node, &mut model, 5, 1_000).await;
         node.log.close().await.unwrap();
         disk.files().iter().for_each(|file| disk.delete(file).unwrap());
-        let (before, shared) = (world.bucket_manifest(), node.shared.clone());
+        let before = world.bucket_manifest();
+        let shared = node.shared.clone();
         let open = |dir: std::path::PathBuf| {
             Log::open(
                 shared.clone(),

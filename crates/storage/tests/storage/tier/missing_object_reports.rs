@@ -21,7 +21,8 @@ fn spawn_after_delay(world: &TestWorld, delay_ms: u64, change: impl Future<Outpu
 
 /// Scrubs the log, and returns the numbers of damaged and of unchecked items.
 async fn scrub_and_count_damaged_and_unchecked(node: &TestNode) -> (u64, u64) {
-    let (mut next, mut found) = (Some(0), (0, 0));
+    let mut next = Some(0);
+    let mut found = (0, 0);
     while let Some(offset) = next {
         let step = node.log.scrub(offset, u64::MAX).await.unwrap();
         (next, found) = (step.next, (found.0 + step.damaged, found.1 + step.unchecked));
@@ -85,7 +86,8 @@ fn an_outage_that_ends_during_a_scrub_is_not_reported_as_damage() {
         let world = TestWorld::new();
         world.sim.run(async {
             let (node, _) = world.start_with_evicted_segments(2).await;
-            let (store, objects) = (world.store.clone(), world.store.with(std::mem::take));
+            let store = world.store.clone();
+            let objects = world.store.with(std::mem::take);
             spawn_after_delay(
                 &world,
                 delay_ms,

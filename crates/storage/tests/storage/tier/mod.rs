@@ -55,18 +55,19 @@ impl TestWorld {
     /// Creates a fixture in which segments are sealed after half a second, and evicted as soon as
     /// they are published.
     fn new() -> TestWorld {
-        let (sim, mut config) = (Sim::new(1), TierConfig::default());
+        let sim = Sim::new(1);
+        let mut config = TierConfig::default();
         (config.local_bytes, config.seal_after) = (0, Some(Duration::from_millis(500)));
         config.delete_after = Duration::from_secs(5);
-        let (store, owner) =
-            (SimStore::new(sim.platform(), 2), Owner { id: 1, sequence: 0, is_claimed: false });
+        let store = SimStore::new(sim.platform(), 2);
+        let owner = Owner { id: 1, sequence: 0, is_claimed: false };
         TestWorld { sim, store, bucket_owner: Cell::new(owner), config }
     }
 
     /// Opens the partition without claiming the bucket.
     async fn open_node_without_claiming_bucket(&self) -> TestNode {
-        let (shared, ownership) =
-            (Shared::new(self.sim.platform().clone(), SharedLimits::default()), Arc::default());
+        let shared = Shared::new(self.sim.platform().clone(), SharedLimits::default());
+        let ownership = Arc::default();
         shared.use_tier(self.store.shared(), Arc::clone(&ownership), self.config.clone());
         let (log, _) =
             Log::open(shared.clone(), default_location(), LogConfig::default()).await.unwrap();
@@ -131,7 +132,8 @@ impl TestWorld {
 
     /// Starts a node with `count` evicted segments of ten messages each.
     async fn start_with_evicted_segments(&self, count: usize) -> (TestNode, LogModel) {
-        let (node, mut model) = (self.start_node().await, LogModel::default());
+        let node = self.start_node().await;
+        let mut model = LogModel::default();
         for _ in 0..count {
             self.append_segment(&node, &mut model, 5, 1_000).await;
         }
@@ -148,7 +150,8 @@ impl TestWorld {
 
     /// Starts a node with three published segments of ten messages each. A batch has 2,352 bytes.
     async fn start_with_published_segments(&self) -> (TestNode, LogModel) {
-        let (node, mut model) = (self.start_node().await, LogModel::default());
+        let node = self.start_node().await;
+        let mut model = LogModel::default();
         for _ in 0..3 {
             self.append_segment(&node, &mut model, 5, 1_000).await;
         }

@@ -182,7 +182,8 @@ fn one_corrupted_read_does_not_lose_the_only_copy_of_a_segment() {
     let mut world = TestWorld::without_eviction();
     world.config.local_age = Some(Duration::from_secs(20));
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, LogModel::default());
+        let node = world.start_node().await;
+        let mut model = LogModel::default();
         world.append_segment(&node, &mut model, 1, 1_000).await;
         world.remove_object(&world.object_key(0, FileKind::Log));
         let misread = world.sim.disk().inject(Fault::flip_read().of(IoOp::Read).on(".log"));
@@ -207,8 +208,8 @@ fn a_rebuilt_manifest_omits_uploads_by_a_former_owner_after_a_restore() {
 
 #[test]
 fn a_reader_with_an_outdated_manifest_copy_finds_a_replaced_object() {
-    let (world, copy) =
-        (world_keeping_three_local_segments(), default_location().dir.join(MANIFEST_COPY_FILE));
+    let world = world_keeping_three_local_segments();
+    let copy = default_location().dir.join(MANIFEST_COPY_FILE);
     world.sim.run(async {
         let (node, mut model) = world.start_with_published_segments().await;
         let older = world.sim.disk().contents(&copy).unwrap();

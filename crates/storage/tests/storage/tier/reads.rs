@@ -26,8 +26,8 @@ fn segment_and_index_are_uploaded_verbatim() {
 fn polls_return_the_same_results_before_and_after_eviction() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) =
-            (world.open_node_without_claiming_bucket().await, LogModel::default());
+        let node = world.open_node_without_claiming_bucket().await;
+        let mut model = LogModel::default();
         for (batches, len) in [(3, 10), (25, 100_000), (1, 3_000_000), (4, 500)] {
             world.append_segment(&node, &mut model, batches, len).await;
         }
@@ -66,7 +66,8 @@ fn concurrent_readers_fetch_little_extra_data_and_respect_the_cache_limit() {
         let mut world = TestWorld::new();
         world.config.cache_bytes = cache_mib << 20;
         world.sim.run(async {
-            let (node, mut model) = (world.start_node().await, LogModel::default());
+            let node = world.start_node().await;
+            let mut model = LogModel::default();
             world.append_segment(&node, &mut model, 1_600, 32_700).await;
             world.sleep_secs(5).await;
             let node = &node;
@@ -80,7 +81,8 @@ fn concurrent_readers_fetch_little_extra_data_and_respect_the_cache_limit() {
                 }
             };
             join_all((0..readers).map(read)).await;
-            let (stats, distinct) = (node.tier_stats(), 1_600 * 65_752);
+            let stats = node.tier_stats();
+            let distinct = 1_600 * 65_752;
             assert_eq!(stats.served_bytes, readers * batches_per_reader * 65_752);
             assert!(stats.fetched_bytes <= distinct * 5 / 4, "{readers} readers: {stats:?}");
         });
@@ -107,7 +109,8 @@ fn a_partly_cached_short_segment_can_be_read_to_its_end() {
     let mut world = TestWorld::new();
     world.config.cache_bytes = 2 << 20;
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, LogModel::default());
+        let node = world.start_node().await;
+        let mut model = LogModel::default();
         for _ in 0..6 {
             world.append_segment(&node, &mut model, 10, 40_000).await;
         }

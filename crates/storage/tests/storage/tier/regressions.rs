@@ -37,8 +37,8 @@ fn world_with_evicted_segments() -> (TestWorld, LogModel) {
 /// manifest's local copy and the returned manifest still list the old object.
 fn world_with_replaced_object() -> (TestWorld, LogModel, RemoteManifest) {
     let mut world = TestWorld::without_eviction();
-    let (model, older) =
-        (world.sim.run(world.create_closed_log_with_published_segments()), world.bucket_manifest());
+    let model = world.sim.run(world.create_closed_log_with_published_segments());
+    let older = world.bucket_manifest();
     world.remove_object(&world.object_key(1, FileKind::Log));
     world.config.local_bytes = 0;
     world.sim.run(async {
@@ -104,7 +104,8 @@ fn if_an_outdated_manifest_lists_a_missing_upload_an_earlier_upload_is_used_inst
             (is_write && std::mem::take(&mut write_fails))
                 .then_some(StoreFault::Fail(Duration::ZERO))
         });
-        let (mut outdated, uploaded) = (world.bucket_manifest(), world.bucket_manifest().segments);
+        let mut outdated = world.bucket_manifest();
+        let uploaded = world.bucket_manifest().segments;
         outdated.segments[1].attempt += 100;
         overwrite_bucket_manifest(&world, &outdated);
         if is_copy_outdated {
@@ -179,7 +180,8 @@ fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
     // power cut.
     for seed in 0..32 {
         let world = TestWorld::new();
-        let (sim, disk) = (&world.sim, world.sim.disk());
+        let sim = &world.sim;
+        let disk = world.sim.disk();
         let (node, _) = sim.run(world.start_with_evicted_segments(2));
         disk.inject(Fault::halt().of(IoOp::Write).on(format!("/{MANIFEST_FILE}")));
         assert!(sim.run_until_halt(1 << 24, async { node.log.trim(10).await }).is_none());
@@ -233,7 +235,8 @@ fn a_timestamp_lookup_past_a_lost_segment_returns_no_batch_older_than_requested(
     world.sim.disk().delete(log_file(20)).unwrap();
     delay_repair(&world);
     world.sim.run(async {
-        let (node, from) = (world.start_node().await, From::Timestamp(last.base_timestamp + 1));
+        let node = world.start_node().await;
+        let from = From::Timestamp(last.base_timestamp + 1);
         assert_eq!(segment_offsets(&world.sim), [0, 10, 30]);
         let served = poll(&node.log, from, 1, 1).await.map(|got| got.message_count);
         assert!(node.log.stats().corrupt_reads > 0, "the lookup has met the loss");
@@ -291,7 +294,8 @@ fn a_poll_of_damage_in_a_poisoned_partition_fails_without_waiting_for_the_bucket
 
 fn assert_poll_of_poisoned_partition_fails_immediately(world: &TestWorld) {
     world.sim.run(async {
-        let (disk, clock) = (world.sim.disk(), world.sim.clock());
+        let disk = world.sim.disk();
+        let clock = world.sim.clock();
         let node = world.open_node_without_claiming_bucket().await;
         disk.inject(Fault::fail(corelog_io::sim::errno::EIO).of(IoOp::Write).on("30.log"));
         crate::common::append(&node.log, &batch(1, &[10]), Ack::Written);

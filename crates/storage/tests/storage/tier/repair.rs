@@ -42,9 +42,10 @@ fn damaged_segments_are_served_and_repaired_whichever_manifests_are_lost() {
             println!("kind {kind}, segment {log}, manifests {manifests}");
             let world = TestWorld::without_eviction();
             world.sim.run(async {
-                let (model, disk) =
-                    (world.create_closed_log_with_published_segments().await, world.sim.disk());
-                let (before, listed) = (segment_contents(&world), world.bucket_manifest().segments);
+                let model = world.create_closed_log_with_published_segments().await;
+                let disk = world.sim.disk();
+                let before = segment_contents(&world);
+                let listed = world.bucket_manifest().segments;
                 damage(disk, log);
                 (manifests & 1 > 0)
                     .then(|| disk.delete(default_location().dir.join(MANIFEST_COPY_FILE)).unwrap());
@@ -72,9 +73,10 @@ fn damaged_segments_are_served_and_repaired_whichever_manifests_are_lost() {
 fn missing_files_are_rebuilt_as_they_were_published_even_if_the_manifest_copy_is_outdated() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let (model, disk) =
-            (world.create_closed_log_with_published_segments().await, world.sim.disk());
-        let (before, mut outdated) = (segment_contents(&world), world.bucket_manifest());
+        let model = world.create_closed_log_with_published_segments().await;
+        let disk = world.sim.disk();
+        let before = segment_contents(&world);
+        let mut outdated = world.bucket_manifest();
         outdated.segments.truncate(1);
         disk.put(default_location().dir.join(MANIFEST_COPY_FILE), &outdated.encode()).unwrap();
         for segment in [0, 10, 20] {
@@ -96,7 +98,8 @@ fn a_scrub_repairs_unpolled_damage_and_quarantines_the_original() {
     for damage in FILE_DAMAGE_KINDS {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
-            let ((node, _), disk) = (world.start_with_published_segments().await, world.sim.disk());
+            let (node, _) = world.start_with_published_segments().await;
+            let disk = world.sim.disk();
             let before = segment_contents(&world);
             assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, 1 << 20).await, (0, 0));
             damage(disk, 10);
@@ -136,8 +139,8 @@ fn unreadable_sectors_are_replaced_and_a_lookup_by_time_uses_the_bucket() {
 fn a_crash_at_any_step_of_a_repair_leaves_the_old_or_the_new_file() {
     for (steps, is_power_cut) in (0..).flat_map(|steps| [(steps, false), (steps, true)]) {
         let world = TestWorld::without_eviction();
-        let ((node, model), disk) =
-            (world.sim.run(world.start_with_published_segments()), world.sim.disk());
+        let (node, model) = world.sim.run(world.start_with_published_segments());
+        let disk = world.sim.disk();
         let intact = segment_contents(&world);
         FILE_DAMAGE_KINDS[0](disk, 10);
         disk.hard_link(log_file(10)).unwrap();
@@ -167,8 +170,8 @@ fn a_crash_at_any_step_of_a_repair_leaves_the_old_or_the_new_file() {
 fn a_repair_is_postponed_by_a_store_outage_a_full_disk_or_a_running_backup() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let (model, disk) =
-            (world.create_closed_log_with_published_segments().await, world.sim.disk());
+        let model = world.create_closed_log_with_published_segments().await;
+        let disk = world.sim.disk();
         FILE_DAMAGE_KINDS[0](disk, 10);
         let node = world.start_node().await;
         world.start_store_outage(Duration::ZERO);
@@ -217,8 +220,8 @@ fn a_repair_is_abandoned_when_its_segment_is_trimmed() {
 
 #[test]
 fn offsets_accepted_as_lost_are_restored_if_the_bucket_has_them() {
-    let (world, gap) =
-        (TestWorld::without_eviction(), default_location().dir.join(gap_file_name(&(14..16))));
+    let world = TestWorld::without_eviction();
+    let gap = default_location().dir.join(gap_file_name(&(14..16)));
     world.sim.run(async {
         let model = world.create_closed_log_with_published_segments().await;
         simulate_lossy_repair(&world, 10, 2);

@@ -17,8 +17,8 @@ async fn start_replica(world: &TestWorld) -> TestNode {
 }
 
 async fn start_replica_with_visible_end_offset(world: &TestWorld, visible: u64) -> TestNode {
-    let (shared, ownership) =
-        (Shared::new(world.sim.platform().clone(), SharedLimits::default()), Arc::default());
+    let shared = Shared::new(world.sim.platform().clone(), SharedLimits::default());
+    let ownership = Arc::default();
     shared.open_as_replicas();
     shared.use_tier(world.store.shared(), Arc::clone(&ownership), world.config.clone());
     let (log, _) =
@@ -41,7 +41,8 @@ async fn append_segments(world: &TestWorld, node: &TestNode, ends: &[u64]) {
 async fn assert_whole_log_is_in_bucket(world: &TestWorld, node: &TestNode, case: &str) {
     world.sleep_secs(60).await;
     node.log.set_repair_source(None);
-    let (manifest, end) = (world.bucket_manifest(), node.log.bounds().end);
+    let manifest = world.bucket_manifest();
+    let end = node.log.bounds().end;
     assert_eq!(
         (manifest.start, manifest.end(), segment_offsets(&world.sim)),
         (0, end, vec![end]),

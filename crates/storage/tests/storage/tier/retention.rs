@@ -18,7 +18,8 @@ fn local_retention_keeps_the_newest_bytes_until_they_are_old_and_ignores_consume
     let mut world = TestWorld::new();
     (world.config.local_bytes, world.config.local_age) = (25_000, Some(Duration::from_secs(100)));
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, LogModel::default());
+        let node = world.start_node().await;
+        let mut model = LogModel::default();
         for _ in 0..4 {
             world.append_segment(&node, &mut model, 5, 1_000).await;
             node.log.store_offset(consumer(1), 0, Ack::Durable).await.unwrap();
@@ -120,7 +121,8 @@ fn low_disk_space_seals_the_active_segment_only_if_that_frees_space() {
     let mut world = TestWorld::without_eviction();
     world.config.seal_after = None;
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, LogModel::default());
+        let node = world.start_node().await;
+        let mut model = LogModel::default();
         let mut logs_with = async |free| {
             world.append_segment(&node, &mut model, 5, 1_000).await;
             node.ownership.report_space(free, 1 << 30, world.sim.clock().now_us());
@@ -140,7 +142,8 @@ fn a_disk_filled_by_the_active_segment_accepts_appends_after_eviction() {
     let mut world = TestWorld::without_eviction();
     world.config.seal_after = None;
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, LogModel::default());
+        let node = world.start_node().await;
+        let mut model = LogModel::default();
         world.append_segment(&node, &mut model, 10, 100_000).await;
         world.sim.disk().set_capacity(world.sim.disk().used());
         let refused = append(&node.log, &batch(1, &[8 << 20]), Ack::Durable);
@@ -164,8 +167,8 @@ fn retention_waits_for_the_cluster_only_if_a_deletion_is_outstanding_at_the_next
     }
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let ((node, _), slot) =
-            (world.start_with_published_segments().await, CoordinatorSlot::default());
+        let (node, _) = world.start_with_published_segments().await;
+        let slot = CoordinatorSlot::default();
         slot.set(Arc::new(IdleCoordinator));
         node.shared.use_coordinator(slot);
         let wait_with_limit = async |bytes| {

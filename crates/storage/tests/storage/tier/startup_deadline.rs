@@ -36,13 +36,14 @@ impl ObjectStore for SlowStore {
     }
 
     fn get(&self, key: &str) -> Request<(Bytes, Version)> {
-        let (clock, mut free_at) =
-            (corelog_io::Platform::clock(&self.platform), self.connections_free_at.get());
+        let clock = corelog_io::Platform::clock(&self.platform);
+        let mut free_at = self.connections_free_at.get();
         free_at.sort();
         let wait = free_at[0].saturating_sub(clock.elapsed()) + self.delay;
         free_at[0] = clock.elapsed() + wait;
         self.connections_free_at.set(free_at);
-        let (delay, request) = (clock.sleep(wait), self.store.get(key));
+        let delay = clock.sleep(wait);
+        let request = self.store.get(key);
         Box::pin(async move {
             delay.await;
             request.await
@@ -100,7 +101,8 @@ async fn restart_with_slow_store(
             .0
         }
     };
-    let (first, second) = (new_shards(), new_shards());
+    let first = new_shards();
+    let second = new_shards();
     for incarnation in 1..=200 {
         open(&first, incarnation).await.close().await.unwrap();
     }
@@ -189,7 +191,8 @@ fn appends_are_refused_at_the_deadline_if_any_partition_is_behind_the_bucket() {
 #[test]
 fn appends_to_a_fenced_directory_or_a_backup_are_refused_at_the_deadline() {
     for case in ["fenced in this run", "fenced before", "backup"] {
-        let (world, ownership) = (TestWorld::new(), Arc::<Ownership>::default());
+        let world = TestWorld::new();
+        let ownership = Arc::<Ownership>::default();
         world.sim.run(async {
             match case {
                 "backup" => ownership.restrictions.set_backup(),

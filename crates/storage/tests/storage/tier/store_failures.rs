@@ -50,7 +50,8 @@ fn a_full_disk_evicts_segments_that_local_retention_would_keep() {
     let mut world = TestWorld::new();
     world.config.local_bytes = u64::MAX;
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, LogModel::default());
+        let node = world.start_node().await;
+        let mut model = LogModel::default();
         world.append_segment(&node, &mut model, 10, 100_000).await;
         assert_eq!(segment_offsets(&world.sim), [0, 20]);
         world.sim.disk().set_capacity(world.sim.disk().used());
@@ -88,7 +89,8 @@ fn a_hung_store_blocks_no_local_operation_and_waiting_polls_are_bounded() {
 }
 
 async fn join_pair<A, B>(a: impl Future<Output = A>, b: impl Future<Output = B>) -> (A, B) {
-    let (mut first, mut second) = (None, None);
+    let mut first = None;
+    let mut second = None;
     let tasks: [std::pin::Pin<Box<dyn Future<Output = ()>>>; 2] =
         [Box::pin(async { first = Some(a.await) }), Box::pin(async { second = Some(b.await) })];
     join_all(tasks).await;
@@ -122,7 +124,8 @@ fn a_write_with_an_unknown_result_is_read_back_and_nothing_is_uploaded_twice() {
 fn creating_the_bucket_manifest_is_retried_after_a_spurious_write_conflict() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, LogModel::default());
+        let node = world.start_node().await;
+        let mut model = LogModel::default();
         world.inject_store_fault(StoreOp::PutIf, StoreFault::Conflict, 2);
         world.append_segment(&node, &mut model, 5, 10).await;
         world.sleep_secs(5).await;
@@ -135,7 +138,8 @@ fn a_store_that_ignores_write_preconditions_receives_no_uploads() {
     // Claiming the bucket first probes whether the store honours preconditions. The probe's third
     // write (a create) and its fourth (an update) must be rejected.
     for ignored in [3, 4] {
-        let (world, mut writes) = (TestWorld::new(), 0);
+        let world = TestWorld::new();
+        let mut writes = 0;
         world.store.set_rule(move |op, _| {
             writes += u64::from(op == StoreOp::PutIf);
             (op == StoreOp::PutIf && writes == ignored).then_some(StoreFault::IgnoreCondition)

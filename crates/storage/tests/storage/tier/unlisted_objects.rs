@@ -25,10 +25,12 @@ impl TestWorld {
     /// Adds an earlier, shorter upload of the first segment to the store, as if recovery had
     /// extended the segment later. Returns a manifest that lists this upload.
     fn add_truncated_upload_of_first_segment(&self) -> RemoteManifest {
-        let (mut manifest, mut log) =
-            (self.bucket_manifest(), self.read_object(&self.object_key(0, FileKind::Log)));
+        let mut manifest = self.bucket_manifest();
+        let mut log = self.read_object(&self.object_key(0, FileKind::Log));
         log.truncate(3 * 2_352);
-        let (bytes, checksum, first) = (log.len() as u64, xxh3(&log), &mut manifest.segments[0]);
+        let bytes = log.len() as u64;
+        let checksum = xxh3(&log);
+        let first = &mut manifest.segments[0];
         *first = RemoteSegment { end: 6, attempt: 0, bytes, checksum, ..*first };
         let key = first.key(3, FileKind::Log);
         assert!(self.store.with(|objects| objects.insert(key, log.into())).is_none());
@@ -97,10 +99,8 @@ fn without_a_bucket_manifest_objects_after_a_missing_or_damaged_one_are_still_fo
     for (object, is_missing) in [(0, true), (0, false), (1, true), (1, false)] {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
-            let (model, key) = (
-                world.create_closed_log_with_published_segments().await,
-                world.object_key(object, FileKind::Log),
-            );
+            let model = world.create_closed_log_with_published_segments().await;
+            let key = world.object_key(object, FileKind::Log);
             match is_missing {
                 true => world.remove_object(&key),
                 false => modify_object(&world, &key, |bytes| bytes[3_000] ^= 1),
@@ -168,8 +168,8 @@ fn nothing_is_evicted_until_a_damaged_manifest_is_replaced() {
 fn a_file_left_by_a_trim_is_not_mistaken_for_the_lost_first_segment() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let ((node, mut model), disk) =
-            (world.start_with_published_segments().await, world.sim.disk());
+        let (node, mut model) = world.start_with_published_segments().await;
+        let disk = world.sim.disk();
         let leftover = disk.contents(log_file(0)).unwrap();
         node.log.trim(20).await.unwrap();
         world.sleep_secs(2).await;
@@ -204,7 +204,8 @@ fn a_timestamp_lookup_finds_the_first_batch_after_all_sealed_segment_files_are_l
 fn a_trim_that_is_recorded_only_in_the_bucket_is_applied() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let ((node, _), disk) = (world.start_with_evicted_segments(3).await, world.sim.disk());
+        let (node, _) = world.start_with_evicted_segments(3).await;
+        let disk = world.sim.disk();
         let path = default_location().dir.join(MANIFEST_COPY_FILE);
         let older = disk.contents(&path).unwrap();
         node.log.trim(10).await.unwrap();
@@ -222,11 +223,9 @@ fn a_trim_that_is_recorded_only_in_the_bucket_is_applied() {
 fn a_repaired_segment_is_not_assumed_to_cover_the_lost_segment_after_it() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let (model, disk, mut lagging) = (
-            world.create_closed_log_with_published_segments().await,
-            world.sim.disk(),
-            world.bucket_manifest(),
-        );
+        let model = world.create_closed_log_with_published_segments().await;
+        let disk = world.sim.disk();
+        let mut lagging = world.bucket_manifest();
         lagging.segments.pop();
         disk.put(default_location().dir.join(MANIFEST_COPY_FILE), &lagging.encode()).unwrap();
         disk.truncate(log_file(10), 0).unwrap();
@@ -244,10 +243,8 @@ fn a_repaired_segment_is_not_assumed_to_cover_the_lost_segment_after_it() {
 fn a_rebuilt_bucket_manifest_reuses_the_existing_objects_of_intact_segments() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let (model, listed) = (
-            world.create_closed_log_with_published_segments().await,
-            world.bucket_manifest().segments,
-        );
+        let model = world.create_closed_log_with_published_segments().await;
+        let listed = world.bucket_manifest().segments;
         world.remove_object(&manifest_key(3));
         world.delete_local_file(MANIFEST_COPY_FILE);
         world.assert_recovers(&model).await;
@@ -283,10 +280,8 @@ fn a_rebuilt_bucket_manifest_keeps_the_objects_that_follow_a_missing_or_damaged_
     for (object, missing) in [(0, None), (1, Some(FileKind::Log)), (1, Some(FileKind::Index))] {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
-            let (model, listed) = (
-                world.create_closed_log_with_published_segments().await,
-                world.bucket_manifest().segments,
-            );
+            let model = world.create_closed_log_with_published_segments().await;
+            let listed = world.bucket_manifest().segments;
             match missing {
                 Some(kind) => world.remove_object(&world.object_key(object, kind)),
                 None => modify_object(&world, &world.object_key(object, FileKind::Log), |log| {
@@ -306,10 +301,8 @@ fn an_outdated_manifest_copy_does_not_shorten_a_segment_in_the_new_manifest() {
     for is_last_file_lost in [false, true] {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
-            let (model, mut older) = (
-                world.create_closed_log_with_published_segments().await,
-                world.add_truncated_upload_of_first_segment(),
-            );
+            let model = world.create_closed_log_with_published_segments().await;
+            let mut older = world.add_truncated_upload_of_first_segment();
             older.segments.truncate(1);
             world
                 .sim
@@ -329,10 +322,8 @@ fn an_outdated_manifest_copy_does_not_shorten_a_segment_in_the_new_manifest() {
 #[test]
 fn a_file_that_is_longer_than_its_object_is_uploaded_before_eviction() {
     let mut world = TestWorld::without_eviction();
-    let (model, older) = (
-        world.sim.run(world.create_closed_log_with_published_segments()),
-        world.add_truncated_upload_of_first_segment().encode(),
-    );
+    let model = world.sim.run(world.create_closed_log_with_published_segments());
+    let older = world.add_truncated_upload_of_first_segment().encode();
     world.sim.disk().put(default_location().dir.join(MANIFEST_COPY_FILE), &older).unwrap();
     modify_object(&world, &manifest_key(3), |bytes| *bytes = older);
     world.config.local_bytes = 0;

@@ -78,7 +78,8 @@ fn neither_a_backup_nor_a_former_owner_reclaims_the_bucket() {
 
 #[test]
 fn an_already_tiered_node_writes_to_an_empty_bucket_only_after_the_operator_allows_it() {
-    let (fixture, empty) = (Fixture::with_evicted_segments(), Fixture::new());
+    let fixture = Fixture::with_evicted_segments();
+    let empty = Fixture::new();
     fs::remove_file(fixture.path("data/tier-owner")).unwrap();
     let (_engine, client) = open_with_client(fixture.builder("data").tier(empty.tier()));
     append(&client, PARTITION, 9..13, 1);
@@ -110,7 +111,8 @@ fn a_lost_damaged_or_outdated_bucket_ownership_file_is_restored() {
 /// happen in a cluster, whose members store the same partitions under different prefixes.
 #[test]
 fn a_node_cannot_overwrite_the_bucket_catalog_of_another_node_with_the_same_partitions() {
-    let (fixture, other) = (Fixture::with_evicted_segments(), Fixture::new());
+    let fixture = Fixture::with_evicted_segments();
+    let other = Fixture::new();
     let (engine, client) = fixture.open("data");
     wait_for_catalog_upload(&client);
     back_up_from_tier(&client, other.path("data"), Some(&fixture.tier())).wait().unwrap();
@@ -138,7 +140,8 @@ fn an_application_file_edited_offline_is_uploaded_and_the_buckets_version_saved_
             fixture.builder("data").tier(fixture.tier().checked_file("keys", |_| true)),
         )
     };
-    let (file, kept) = (fixture.path("data/keys"), fixture.path("data/keys.replaced"));
+    let file = fixture.path("data/keys");
+    let kept = fixture.path("data/keys.replaced");
     for text in ["older", "newer"] {
         let (_engine, client) = open();
         fs::write(fixture.path("draft"), text).unwrap();

@@ -123,7 +123,8 @@ fn an_outdated_local_catalog_is_not_uploaded_and_can_be_rebuilt_from_the_bucket_
 
 #[test]
 fn an_outdated_local_catalog_neither_applies_its_old_retention_nor_reuses_topic_ids() {
-    let (fixture, catalog) = (Fixture::new(), "data/catalog.redb");
+    let fixture = Fixture::new();
+    let catalog = "data/catalog.redb";
     let limited = TopicConfig {
         segment_bytes: 1 << 20,
         max_topic_size: Some(1 << 20),
@@ -163,8 +164,8 @@ fn a_directory_that_was_unmounted_during_a_rebuild_is_served_after_remounting() 
     engine.close_blocking().unwrap();
     for below in ["0/topics/0/partitions/2", "0/topics/0/partitions/1", "0/topics/0", "0"] {
         for has_copy in [true, false] {
-            let (point, device) =
-                (fixture.path("data/streams").join(below), fixture.path("device"));
+            let point = fixture.path("data/streams").join(below);
+            let device = fixture.path("device");
             fs::rename(&point, &device).unwrap();
             fs::create_dir(&point).unwrap();
             fs::remove_file(fixture.path("data/catalog.redb")).unwrap();
@@ -192,7 +193,8 @@ fn a_directory_that_was_unmounted_during_a_rebuild_is_served_after_remounting() 
 
 #[test]
 fn a_deletion_made_while_no_object_store_is_configured_reaches_the_bucket_later() {
-    let (fixture, elsewhere) = (Fixture::with_evicted_segments(), Fixture::new());
+    let fixture = Fixture::with_evicted_segments();
+    let elsewhere = Fixture::new();
     let incarnation = fixture.incarnations_in_bucket()[0];
     let (engine, client) = open_with_client(fixture.builder("data"));
     client.catalog().delete_stream("shop").wait().unwrap();

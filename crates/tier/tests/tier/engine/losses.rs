@@ -44,7 +44,8 @@ impl ObjectStore for ReadCountingStore {
     }
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
         self.range_read_count.fetch_add(1, Relaxed);
-        let (gate, read) = (Arc::clone(&self.range_read_permits), self.store.get_range(key, range));
+        let gate = Arc::clone(&self.range_read_permits);
+        let read = self.store.get_range(key, range);
         Box::pin(async move {
             drop(gate.acquire().await);
             read.await
@@ -127,7 +128,8 @@ fn only_segment_object_key(fixture: &Fixture) -> String {
 #[test]
 fn a_loss_is_not_accepted_after_its_file_was_put_back() {
     let fixture = fixture_with_evicted_partitions(1, 4);
-    let (key, file) = (only_segment_object_key(&fixture), format!("{:020}.log", 0));
+    let key = only_segment_object_key(&fixture);
+    let file = format!("{:020}.log", 0);
     let sound = block_on(fixture.store.get(&key)).unwrap().0;
     block_on(fixture.store.put(&key, sound.slice(..sound.len() / 2))).unwrap();
     let (_engine, client) = fixture.open("data");
@@ -160,7 +162,8 @@ fn a_data_loss_cannot_be_accepted_even_in_part_while_a_repair_source_is_unavaila
 
 #[test]
 fn a_scan_for_lost_data_starts_on_no_further_partition_after_its_deadline() {
-    let (fixture, gate) = (fixture_with_evicted_partitions(12, 4), Arc::new(Semaphore::new(0)));
+    let fixture = fixture_with_evicted_partitions(12, 4);
+    let gate = Arc::new(Semaphore::new(0));
     let (_engine, client, reads) = open_with_read_counter(&fixture, Arc::clone(&gate));
     let found = survey_losses(&client, true, Some(Duration::from_millis(300))).unwrap();
     let reads = reads.load(Relaxed);

@@ -33,10 +33,8 @@ fn mark_offsets_as_accepted_loss(fixture: &Fixture, offsets: Range<u64>) {
 
 /// Returns the object key of the uploaded `.log` file that holds `offset`.
 fn segment_object_key(fixture: &Fixture, offset: u64) -> String {
-    let (keys, base) = (
-        fixture.object_keys(fixture.incarnations_in_bucket()[0]),
-        format!("/{:020}-", offset / 4 * 4),
-    );
+    let keys = fixture.object_keys(fixture.incarnations_in_bucket()[0]);
+    let base = format!("/{:020}-", offset / 4 * 4);
     keys.into_iter().find(|key| key.contains(&base) && key.ends_with(".log")).unwrap()
 }
 
@@ -66,8 +64,8 @@ fn back_up(fixture: &Fixture, name: &str) -> Result<(), String> {
 /// Returns the offsets that a consumer receives, and checks that the log accepts an append after
 /// them.
 fn served_offsets(builder: EngineBuilder) -> Vec<u64> {
-    let ((_engine, client), mut offsets) =
-        (open_with_client(builder.on_gap(OnGap::SkipRepaired)), Vec::new());
+    let (_engine, client) = open_with_client(builder.on_gap(OnGap::SkipRepaired));
+    let mut offsets = Vec::new();
     loop {
         let next = offsets.last().map_or(0, |last| last + 1);
         let records = client.poll(PARTITION, Poll::offset(next)).wait().unwrap();

@@ -134,7 +134,8 @@ fn a_topic_deleted_by_an_engine_opened_on_a_backup_stays_in_the_bucket() {
 
 #[test]
 fn an_engine_opened_on_a_backup_refuses_appends_and_trims_until_it_takes_over_a_bucket() {
-    let (fixture, empty) = (fixture_with_backup(), Fixture::new());
+    let fixture = fixture_with_backup();
+    let empty = Fixture::new();
     for store in [
         Some(unavailable_tier(&fixture)),
         None,

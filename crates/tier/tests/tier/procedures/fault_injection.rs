@@ -60,7 +60,8 @@ impl FaultInjectingStore {
             Err(error) => Box::pin(async { Err(error) }),
             Ok(Duration::ZERO) => start(),
             Ok(delay) => {
-                let (request, (elapse, elapsed)) = (start(), oneshot::channel());
+                let request = start();
+                let (elapse, elapsed) = oneshot::channel();
                 std::thread::spawn(move || {
                     std::thread::sleep(delay);
                     let _ = elapse.send(());

@@ -43,8 +43,9 @@ fn assert_hand_over_succeeds(partitions: u32, delay: Duration) {
         copy_path(&fixture, part, "old");
     }
     drop(engine);
-    let (slow, began, mut seen) =
-        (fault_injecting_tier(&fixture, move |_, _| Ok(delay)), Instant::now(), Vec::new());
+    let slow = fault_injecting_tier(&fixture, move |_, _| Ok(delay));
+    let began = Instant::now();
+    let mut seen = Vec::new();
     let done =
         hand_over(builder("old"), &slow, PROCEDURE_TIMEOUT, |now| seen.push(now.verified)).unwrap();
     println!(

@@ -53,7 +53,8 @@ fn run_without_bucket(fixture: &Fixture, name: &str, work: impl FnOnce(&Client))
 /// Hides the `tier-owner` file, which marks the directory `name` as a backup, while `work` runs.
 /// The backup then accepts appends, as it would under an earlier release.
 fn with_tier_owner_file_hidden<T>(fixture: &Fixture, name: &str, work: impl FnOnce() -> T) -> T {
-    let (record, hidden) = (fixture.path(name).join("tier-owner"), fixture.path("hidden"));
+    let record = fixture.path(name).join("tier-owner");
+    let hidden = fixture.path("hidden");
     std::fs::rename(&record, &hidden).unwrap();
     let result = work();
     std::fs::rename(hidden, record).unwrap();

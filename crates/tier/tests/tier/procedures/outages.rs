@@ -22,7 +22,8 @@ use crate::support::{
 
 #[test]
 fn backups_restores_and_take_overs_retry_every_failed_store_request() {
-    let (fixture, requests) = (fixture_with_backup(), Mutex::new(HashMap::<String, u32>::new()));
+    let fixture = fixture_with_backup();
+    let requests = Mutex::new(HashMap::<String, u32>::new());
     let tier = fault_injecting_tier(&fixture, move |key, _| {
         match *requests.lock().unwrap().entry(key.to_owned()).and_modify(|n| *n += 1).or_insert(1)
             % 3

@@ -27,7 +27,8 @@ use crate::support::{
 
 #[test]
 fn a_read_only_restore_serves_polls_without_writing_and_can_take_over_later() {
-    let (fixture, has_written) = (fixture_with_backup(), Arc::new(AtomicBool::new(false)));
+    let fixture = fixture_with_backup();
+    let has_written = Arc::new(AtomicBool::new(false));
     let noted = Arc::clone(&has_written);
     let watched = fault_injecting_tier(&fixture, move |_, is_write| {
         noted.fetch_or(is_write, Ordering::Relaxed);
@@ -49,7 +50,8 @@ fn a_read_only_restore_serves_polls_without_writing_and_can_take_over_later() {
 
 #[test]
 fn a_bucket_without_a_catalog_can_be_restored_and_then_taken_back_by_its_first_owner() {
-    let (fixture, third) = (Fixture::new(), PartitionId::new(0, 0, 2));
+    let fixture = Fixture::new();
+    let third = PartitionId::new(0, 0, 2);
     run_without_bucket(&fixture, "old", |client| {
         create_orders_topic(client, 3, 1 << 20);
         add_topic(client, "unused");

@@ -39,7 +39,8 @@ fn run_as_unconfirmed_owner(fixture: &Fixture, name: &str, work: impl FnOnce(&Cl
 
 #[test]
 fn a_bucket_take_over_merges_local_and_bucket_streams_topics_groups_and_files() {
-    let (fixture, added) = (fixture_with_backup(), PartitionId::new(0, 0, 1));
+    let fixture = fixture_with_backup();
+    let added = PartitionId::new(0, 0, 1);
     run_without_bucket(&fixture, "old", |client| {
         add_topic(client, "returns");
         client.catalog().add_partitions("shop", "orders", 1).wait().unwrap();
@@ -241,7 +242,9 @@ fn a_take_over_replaces_lost_or_damaged_local_and_bucket_metadata() {
 
 #[test]
 fn a_take_over_of_an_unrelated_or_empty_bucket_is_refused() {
-    let (fixture, other, empty) = (fixture_with_backup(), fixture_with_backup(), Fixture::new());
+    let fixture = fixture_with_backup();
+    let other = fixture_with_backup();
+    let empty = Fixture::new();
     fs::rename(other.path("old"), fixture.path("other")).unwrap();
     assert!(matches!(expect_take_over_error(&fixture, "other"), TakeOverError::Unrelated));
     block_on(fixture.store.delete("catalog")).unwrap();

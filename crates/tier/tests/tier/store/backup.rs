@@ -108,8 +108,8 @@ fn a_backup_stays_incomplete_if_an_object_is_damaged_or_missing() {
         error
     };
     assert!(matches!(fail("no tier", None), BackupError::NoTier { partition: PARTITION }));
-    let (tier, objects) =
-        (fixture.tier(), fixture.object_keys(fixture.incarnations_in_bucket()[0]));
+    let tier = fixture.tier();
+    let objects = fixture.object_keys(fixture.incarnations_in_bucket()[0]);
     let key = objects.iter().find(|key| key.ends_with(".log")).unwrap();
     let intact = block_on(fixture.store.get(key)).unwrap().0;
     let mut flipped = intact.to_vec();

@@ -13,7 +13,8 @@ use crate::support::CREDENTIALS;
 pub(super) fn spawn_mock_server(
     serve: impl Fn(usize, TcpStream) + Send + Sync + 'static,
 ) -> SocketAddr {
-    let (listener, serve) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(serve));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let serve = Arc::new(serve);
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
         for (number, socket) in listener.incoming().flatten().enumerate() {
@@ -55,7 +56,8 @@ pub(super) fn object_response(head: &str, content: &str) -> String {
             ),
             None => ("200 OK".to_owned(), content),
         };
-    let (tag, len) = (corelog_format::checksum::xxh3(content.as_bytes()), body.len());
+    let tag = corelog_format::checksum::xxh3(content.as_bytes());
+    let len = body.len();
     format!("HTTP/1.1 {status}\r\netag: \"{tag}\"\r\ncontent-length: {len}\r\n\r\n{body}")
 }
 

@@ -27,7 +27,8 @@ fn a_read_succeeds_when_every_pooled_connection_is_dead() {
     assert!(
         block_on(join_all((0..6).map(|_| store.put("a", "x".into())))).iter().all(Result::is_ok)
     );
-    let (range, whole) = (store.get_range("a", 1..4), store.get("a"));
+    let range = store.get_range("a", 1..4);
+    let whole = store.get("a");
     assert_eq!(block_on(range).unwrap(), "bcd");
     assert_eq!(block_on(whole).unwrap().0, "abcdef");
 }
@@ -66,8 +67,10 @@ fn a_slow_reply_is_used_although_the_hedged_request_fails() {
 
 #[test]
 fn the_limit_on_uploads_in_flight_delays_upload_parts_but_not_manifests() {
-    let (arrived, released) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-    let (count, limit) = (Arc::clone(&arrived), Arc::clone(&released));
+    let arrived = Arc::new(AtomicUsize::new(0));
+    let released = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&arrived);
+    let limit = Arc::clone(&released);
     let store = mock::store_with_responder(move |_, head| {
         if head.contains("partnumber") {
             let number = count.fetch_add(1, SeqCst);
@@ -75,7 +78,8 @@ fn the_limit_on_uploads_in_flight_delays_upload_parts_but_not_manifests() {
         }
         object_response(head, "<Result><UploadId>1</UploadId></Result>")
     });
-    let (mut upload, part) = (block_on(store.upload("a")).unwrap(), Bytes::from(vec![0; 8 << 20]));
+    let mut upload = block_on(store.upload("a")).unwrap();
+    let part = Bytes::from(vec![0; 8 << 20]);
     let parts: Vec<_> = (0..12).map(|_| upload.part(part.clone())).collect();
     until("four parts", || arrived.load(SeqCst), |parts| *parts >= 4);
     block_on(store.put_if("manifest", part, None)).unwrap();

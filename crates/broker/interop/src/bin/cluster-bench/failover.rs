@@ -11,7 +11,8 @@ use crate::{Args, create_temp_dir, create_topic, format_median_and_range, send};
 
 /// Repeatedly kills the leader, and prints the failover times.
 pub async fn measure_failover_times(args: &Args) {
-    let (directory, shards) = (create_temp_dir(), args.shards.to_string());
+    let directory = create_temp_dir();
+    let shards = args.shards.to_string();
     let mut cluster = Cluster::new(&args.broker_executable, directory.path(), Transport::Tcp);
     cluster.start_and_form(&["--shards", &shards]).unwrap();
     create_topic(&cluster.endpoint(0).root_client().await, 1).await;

@@ -96,7 +96,8 @@ async fn measure_workload(
     for endpoint in endpoints {
         create_topic(&endpoint.root_client().await, args.producers).await;
         for partition in 0..args.producers {
-            let (client, mut batch) = (endpoint.root_client().await, batch(workload));
+            let client = endpoint.root_client().await;
+            let mut batch = batch(workload);
             // Send one batch first, so that opening the partition is not part of the measurement.
             send(&client, partition, &mut batch).await.unwrap();
             producers.push((client, partition, batch));

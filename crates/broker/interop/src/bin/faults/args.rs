@@ -47,8 +47,8 @@ pub struct Args {
 
 impl Args {
     pub fn parse() -> Option<Args> {
-        let (mut args, mut numbers) =
-            (Args { client_think_time_multiplier: 1, ..Args::default() }, Vec::new());
+        let mut args = Args { client_think_time_multiplier: 1, ..Args::default() };
+        let mut numbers = Vec::new();
         let mut only = None;
         for word in std::env::args().skip(1) {
             match word.split_once('=') {

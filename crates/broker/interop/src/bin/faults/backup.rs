@@ -25,7 +25,8 @@ pub fn back_up_during_repair_from_peers(
     node: usize,
     random: &mut Rng,
 ) -> Result<(), String> {
-    let (required_ends, index) = (end_offsets(&harness.round_state), harness.committed_index()?);
+    let required_ends = end_offsets(&harness.round_state);
+    let index = harness.committed_index()?;
     let start = |harness: &mut Harness| {
         let missing = harness.cluster.nodes[node].cluster_metric("missing_messages");
         harness.append_to_fault_log(&format!(
@@ -72,7 +73,8 @@ pub struct RunningBackup {
 impl RunningBackup {
     /// Starts a backup to `path`. `broker` is the broker command with a node's options.
     pub fn start(mut broker: Command, path: PathBuf, shared: &RoundState) -> RunningBackup {
-        let (ends, required_ends) = (end_offsets(shared), [0; SLOW_CONSUMER_PARTITION]);
+        let ends = end_offsets(shared);
+        let required_ends = [0; SLOW_CONSUMER_PARTITION];
         broker.arg("backup").arg(&path);
         RunningBackup {
             command_thread: thread::spawn(move || disk::run_command(&mut broker)),
@@ -98,8 +100,8 @@ impl RunningBackup {
                         &self.path.join(partition_directory(at)),
                         0,
                     );
-                    let (batches, required) =
-                        (segment_files::parse_batches(&log), self.required_end_offsets[at]);
+                    let batches = segment_files::parse_batches(&log);
+                    let required = self.required_end_offsets[at];
                     let offsets = batches.iter().flat_map(|batch| batch.offsets.clone());
                     let held = offsets.filter(|&offset| offset < required).count() as u64;
                     if held < required {

@@ -159,7 +159,9 @@ async fn add_topic(
     model: &mut CatalogModel,
     name: &str,
 ) -> Result<(), IggyError> {
-    let (stream, topic, reader) = (id(STREAM), id(name), Consumer::new(id(MANUAL_COMMIT_CONSUMER)));
+    let stream = id(STREAM);
+    let topic = id(name);
+    let reader = Consumer::new(id(MANUAL_COMMIT_CONSUMER));
     let options = TopicCreateOptions { partitions_count: Some(1), ..TopicCreateOptions::default() };
     let created = request_change_and_check_error(session, async |c| {
         c.create_topic(&stream, name, &options).await
@@ -191,7 +193,8 @@ async fn send_random_batches(
     session: &mut ClientSession,
     topic: &Identifier,
 ) -> Result<Vec<Batch>, IggyError> {
-    let (stream, to) = (id(STREAM), Partitioning::partition_id(0));
+    let stream = id(STREAM);
+    let to = Partitioning::partition_id(0);
     let mut batches = Vec::new();
     for _ in 0..session.random.number_in_range(1..4) {
         let is_large = session.random.once_in(2);

@@ -17,7 +17,8 @@ pub struct ShiftableClock {
 
 /// Compiles the library into `directory`.
 pub fn compile_preload_library(directory: &Path) -> Result<PathBuf, String> {
-    let (source, library) = (directory.join("clock.c"), directory.join("clock.so"));
+    let source = directory.join("clock.c");
+    let library = directory.join("clock.so");
     fs::write(&source, include_str!("clock.c")).unwrap();
     run_command(
         Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl"),

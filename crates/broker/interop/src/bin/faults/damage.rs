@@ -30,8 +30,8 @@ pub fn inject_next_damage_case(harness: &mut Harness, random: &mut Rng) -> Resul
         let mut pairs: Vec<_> = pairs.flatten().collect();
         random.shuffle(&mut pairs);
         let found = pairs.into_iter().find_map(|(node, at)| {
-            let (data, bucket) =
-                (&harness.cluster.nodes[node].data_dir, harness.buckets[node].as_deref());
+            let data = &harness.cluster.nodes[node].data_dir;
+            let bucket = harness.buckets[node].as_deref();
             Some((
                 node,
                 at,
@@ -127,7 +127,8 @@ pub fn inject_bit_rot(
     nodes: &[usize],
     random: &mut Rng,
 ) -> Result<(), String> {
-    let (at, mut taken) = (random.number_in_range(0..SLOW_CONSUMER_PARTITION), Vec::new());
+    let at = random.number_in_range(0..SLOW_CONSUMER_PARTITION);
+    let mut taken = Vec::new();
     for _ in 0..nodes.len() + 2 {
         harness.operator.send(at, true)?;
     }
@@ -176,7 +177,8 @@ pub fn damage_raft_log_before_election(
     // effect once a checkpoint covers them.
     harness.halt_nodes_and_wait(&[voter], ProcessState::Dead)?;
     harness.resume_or_restart(voter, false)?;
-    let (leader, mut lagging) = (harness.cluster.await_ready_leader()?, harness.all_nodes());
+    let leader = harness.cluster.await_ready_leader()?;
+    let mut lagging = harness.all_nodes();
     lagging.retain(|node| ![leader, voter].contains(node));
     lagging.truncate(harness.all_nodes().len() / 2);
     harness.halt_nodes_and_wait(&lagging, ProcessState::Dead)?;

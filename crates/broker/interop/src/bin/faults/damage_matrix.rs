@@ -190,7 +190,8 @@ pub fn pick_nonzero_byte_position(path: &Path, random: &mut Rng) -> Option<usize
 
 /// Flips a bit of the byte at `at`, durably. Returns `None` if that byte is gone.
 pub fn flip_bit(path: &Path, at: usize, random: &mut Rng) -> Option<()> {
-    let (file, mut byte) = (File::options().read(true).write(true).open(path).ok()?, [0]);
+    let file = File::options().read(true).write(true).open(path).ok()?;
+    let mut byte = [0];
     file.read_exact_at(&mut byte, at as u64).ok()?;
     file.write_all_at(&[byte[0] ^ (1 << random.number_in_range(0..8))], at as u64).unwrap();
     file.sync_all().ok()

@@ -50,7 +50,9 @@ pub fn recover_damaged_node(
     node: usize,
     is_self_healing: bool,
 ) -> Result<(), String> {
-    let (mut since, mut applied, mut refusal) = (Instant::now(), Vec::new(), String::new());
+    let mut since = Instant::now();
+    let mut applied = Vec::new();
+    let mut refusal = String::new();
     while let Err(symptom) = check_health(harness, node) {
         let process = &harness.cluster.nodes[node];
         let advice = format!("{symptom}\n{refusal}\n{}", process.output());

@@ -25,8 +25,8 @@ pub fn delete_while_majority_disks_are_full(
     leader: usize,
     random: &mut Rng,
 ) -> Result<(), String> {
-    let (stream, mut small) =
-        (ScratchStream::create_filled(harness, 8, random)?, harness.other_nodes(leader));
+    let stream = ScratchStream::create_filled(harness, 8, random)?;
+    let mut small = harness.other_nodes(leader);
     random.shuffle(&mut small);
     small.truncate(harness.all_nodes().len() / 2 + 1);
     let reserve = harness.disks[leader].free_and_total_bytes().1 / 8;
@@ -66,7 +66,8 @@ pub fn restart_during_deletion_grace_period(
 ) -> Result<(), String> {
     let tiered: Vec<_> =
         harness.all_nodes().into_iter().filter(|&it| harness.buckets[it].is_some()).collect();
-    let (node, stream) = (random.pick(&tiered), ScratchStream::create_filled(harness, 1, random)?);
+    let node = random.pick(&tiered);
+    let stream = ScratchStream::create_filled(harness, 1, random)?;
     let restart = |harness: &mut Harness, random: &mut Rng| {
         harness.halt_nodes_and_wait(
             &[node],
@@ -89,7 +90,8 @@ pub fn restart_during_deletion_grace_period(
         .args
         .push(format!("--tier-delete-after={}s", DELETION_GRACE_PERIOD.as_secs()));
     restart(harness, random)?;
-    let (begin, is_whole) = (Instant::now(), random.once_in(2));
+    let begin = Instant::now();
+    let is_whole = random.once_in(2);
     harness.append_to_fault_log(&format!(
         "  deleting {}, with its stream: {is_whole}",
         object.display()
@@ -97,7 +99,8 @@ pub fn restart_during_deletion_grace_period(
     if is_whole {
         stream.delete(harness)?;
     } else {
-        let (name, topic) = (id(&stream.name), id(TOPIC));
+        let name = id(&stream.name);
+        let topic = id(TOPIC);
         harness.operator.request_with_retries("deleting segments", async |it| {
             it.delete_segments(&name, &topic, 0, 2).await
         })?;

@@ -352,7 +352,8 @@ fn log_event_waiter(
     let mut log = File::open(&harness.cluster.nodes[node].log_file).unwrap();
     log.seek(SeekFrom::End(0)).unwrap();
     move || {
-        let (begin, mut bytes) = (Instant::now(), Vec::new());
+        let begin = Instant::now();
+        let mut bytes = Vec::new();
         while begin.elapsed() < Duration::from_secs(3) {
             if log.read_to_end(&mut bytes).unwrap() > 0
                 && String::from_utf8_lossy(&bytes).contains(event)

@@ -100,8 +100,8 @@ impl Harness {
             shared.clone(),
             random.fork(),
         );
-        let (library, mut cases) =
-            (clock::compile_preload_library(directory)?, args.damage_cases.clone());
+        let library = clock::compile_preload_library(directory)?;
+        let mut cases = args.damage_cases.clone();
         cases.rotate_left(
             (seed as usize).wrapping_mul(DAMAGE_CASES_PER_SEED) % args.damage_cases.len(),
         );
@@ -407,8 +407,8 @@ impl Harness {
         self.buckets[node].as_deref().and_then(damage_matrix::remove_if_exists);
         self.resume_or_restart(node, true)?;
         self.cluster.nodes[node].await_listening()?;
-        let (old, others) =
-            (if by_id { id.to_string() } else { address.clone() }, self.other_nodes(node));
+        let old = if by_id { id.to_string() } else { address.clone() };
+        let others = self.other_nodes(node);
         let through = self.operator.session.random.pick(&others);
         self.cluster.run_admin_command(through, &["replace", &old, &address])?;
         self.update_node_ids_in_proxies()?;
@@ -421,10 +421,8 @@ impl Harness {
     /// Swaps the peer and client addresses of nodes `a` and `b`, and restarts those two or all
     /// nodes. The cluster must serve and record the new addresses without an operator's command.
     pub fn swap_addresses(&mut self, a: usize, b: usize, random: &mut Rng) -> Result<(), String> {
-        let (ids, stopped) = (
-            self.network.state().node_ids,
-            if random.once_in(3) { vec![a, b] } else { self.all_nodes() },
-        );
+        let ids = self.network.state().node_ids;
+        let stopped = if random.once_in(3) { vec![a, b] } else { self.all_nodes() };
         self.halt_nodes_and_wait(
             &stopped,
             random.pick(&[ProcessState::Dead, ProcessState::Stopping]),

@@ -70,7 +70,8 @@ fn main() -> ExitCode {
         eprintln!("{why}");
         return ExitCode::FAILURE;
     }
-    let (begin, mut counters) = (Instant::now(), Counters::new());
+    let begin = Instant::now();
+    let mut counters = Counters::new();
     let mut violations = Vec::new();
     for (seed, done) in (args.seed..).zip((0..args.fault_count).step_by(FAULTS_PER_ROUND)) {
         violations =

@@ -46,8 +46,8 @@ impl OperatorClient {
 
     /// Polls everything that a partition had before this call.
     pub fn read_all(&mut self, partition_index: usize) -> Result<(), String> {
-        let (mut from, end) =
-            (0, self.session.round_state.partition_model(partition_index).end_offset());
+        let mut from = 0;
+        let end = self.session.round_state.partition_model(partition_index).end_offset();
         while from < end {
             from = self.poll(partition_index, from, 200)?.map_or(end, |last| last + 1);
         }
@@ -92,13 +92,14 @@ impl OperatorClient {
             max_topic_size: Some(size),
             ..TopicUpdateOptions::default()
         };
-        let (shared, topic) =
-            (self.session.round_state.clone(), TOPIC_PARTITION_PAIRS[SLOW_CONSUMER_PARTITION].0);
+        let shared = self.session.round_state.clone();
+        let topic = TOPIC_PARTITION_PAIRS[SLOW_CONSUMER_PARTITION].0;
         for at in [SLOW_CONSUMER_PARTITION, EXPIRING_PARTITION] {
             shared.partition_model(at).begin_retention_change(retention_time);
         }
         self.retry("a change of retention", async |session| {
-            let (stream, old) = (id(STREAM), id(topic));
+            let stream = id(STREAM);
+            let old = id(topic);
             session.request(async |it| it.update_topic(&stream, &old, topic, &options).await).await
         })?;
         for at in [SLOW_CONSUMER_PARTITION, EXPIRING_PARTITION] {
@@ -133,7 +134,8 @@ impl OperatorClient {
         what: &str,
         attempt: impl AsyncFn(&mut ClientSession) -> Result<T, IggyError>,
     ) -> Result<T, String> {
-        let (deadline, mut last) = (Instant::now() + TOLERATED_OUTAGE_MAX, IggyError::NotConnected);
+        let deadline = Instant::now() + TOLERATED_OUTAGE_MAX;
+        let mut last = IggyError::NotConnected;
         self.runtime.block_on(async {
             loop {
                 match tokio::time::timeout_at(deadline.into(), attempt(&mut self.session)).await {

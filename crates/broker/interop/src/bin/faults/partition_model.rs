@@ -180,8 +180,8 @@ impl PartitionModel {
 
     /// Checks the offsets that a poll has skipped. They must have been deleted by retention.
     fn check_skipped_offsets_expired(&mut self, offsets: Range<u64>) -> Result<(), String> {
-        let (expired, unacknowledged) =
-            (self.retention_cutoff(), self.unacknowledged_consumer_offsets.last().copied());
+        let expired = self.retention_cutoff();
+        let unacknowledged = self.unacknowledged_consumer_offsets.last().copied();
         let unread = self
             .acknowledged_consumer_offset
             .map_or(u64::MAX, |stored| stored.max(unacknowledged.unwrap_or(0)) + 1);
@@ -255,7 +255,8 @@ mod tests {
     use corelog_io::sim::Rng;
 
     fn model_with_two_sends() -> (PartitionModel, Batch, Batch) {
-        let (mut model, mut random) = (PartitionModel::default(), Rng::new(1));
+        let mut model = PartitionModel::default();
+        let mut random = Rng::new(1);
         let [a, b] = [false, true].map(|is_large| Batch::new(&mut random, is_large));
         model.record_send(a);
         model.record_send(b);

@@ -79,10 +79,8 @@ impl FaultInjectionRound<'_> {
             self.block_on_with_timeout("a client", client)?;
         }
         let model = self.block_on_with_timeout("the churn", churn)?;
-        let (started, received) = (
-            harness.count_events(SNAPSHOT_STARTED_EVENT),
-            harness.count_events(SNAPSHOT_RECEIVED_EVENT),
-        );
+        let started = harness.count_events(SNAPSHOT_STARTED_EVENT);
+        let received = harness.count_events(SNAPSHOT_RECEIVED_EVENT);
         self.round_state.add_to_counter("snapshots received", received);
         self.round_state.add_to_counter("snapshots interrupted", started - received);
         self.round_state.add_to_counter(
@@ -224,7 +222,8 @@ impl FaultInjectionRound<'_> {
                 let only = |these: &[String], those: &[String]| -> Vec<String> {
                     these.iter().filter(|line| !those.contains(line)).cloned().collect()
                 };
-                let (has, lacks) = (only(&found, &expected), only(&expected, &found));
+                let has = only(&found, &expected);
+                let lacks = only(&expected, &found);
                 return Err(format!("node {node}'s catalog has {has:?} instead of {lacks:?}"));
             }
         }

@@ -106,7 +106,8 @@ impl ScratchStream {
             len,
         );
         self.model.borrow_mut().record_send(batch);
-        let (stream, to) = (id(&self.name), Partitioning::partition_id(0));
+        let stream = id(&self.name);
+        let to = Partitioning::partition_id(0);
         let reply = client.send_messages(&stream, &id(TOPIC), &to, &mut batch.messages()).await?;
         let base = reply.confirmations.first().map(|confirmed| confirmed.base_offset);
         self.round_state
@@ -116,10 +117,11 @@ impl ScratchStream {
 
     /// Polls all messages and checks them against the acknowledgements.
     pub fn verify_all_messages(&self, harness: &mut Harness) -> Result<(), String> {
-        let (mut model, mut from) = (self.model.borrow_mut(), 0);
+        let mut model = self.model.borrow_mut();
+        let mut from = 0;
         loop {
-            let (what, bounds) =
-                (format!("a poll of {} from {from}", self.name), model.known_offset_range());
+            let what = format!("a poll of {} from {from}", self.name);
+            let bounds = model.known_offset_range();
             let read = async |it: &IggyClient| poll(it, &self.name, (TOPIC, 0), from, 200).await;
             let polled = harness.operator.request_with_retries(&what, read)?;
             model.check_poll(from, bounds, offsets_and_payloads(&polled))?;
@@ -131,7 +133,8 @@ impl ScratchStream {
     }
 
     pub fn store_consumer_offset(&self, harness: &mut Harness) -> Result<(), String> {
-        let (consumer, name) = (Consumer::default(), id(&self.name));
+        let consumer = Consumer::default();
+        let name = id(&self.name);
         harness.operator.request_with_retries("storing an offset", async |client| {
             client.store_consumer_offset(&consumer, &name, &id(TOPIC), Some(0), 1).await
         })

@@ -37,12 +37,11 @@ impl StoredBatch {
 
 /// Returns the complete batches at the beginning of `log`.
 pub fn parse_batches(log: &[u8]) -> Vec<StoredBatch> {
-    let (mut found, mut at) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut at = 0;
     while let Some(header) = log.get(at..at + BATCH_HEADER_BYTES) {
-        let (base, len) = (
-            read_u64(header, BASE_OFFSET_POSITION),
-            read_u64(header, BATCH_LENGTH_POSITION) as usize,
-        );
+        let base = read_u64(header, BASE_OFFSET_POSITION);
+        let len = read_u64(header, BATCH_LENGTH_POSITION) as usize;
         if !(BATCH_HEADER_BYTES..=log.len() - at).contains(&len) {
             break;
         }
@@ -69,7 +68,8 @@ pub fn compare_partition_bytes(
             let other = read_log_from_offset(&data.join(&partition), start);
             if other != first {
                 let same = first.iter().zip(&other).take_while(|(a, b)| a == b).count();
-                let (partition, lengths) = (partition.display(), (first.len(), other.len()));
+                let partition = partition.display();
+                let lengths = (first.len(), other.len());
                 return Err(format!(
                     "{partition} differs on nodes 0 and {number} from byte {same} of {lengths:?} \
                      after offset {start}"

@@ -58,7 +58,8 @@ pub async fn send_and_record_random_batch(
     partition_index: usize,
     is_large: bool,
 ) -> Result<Batch, IggyError> {
-    let (shared, batch) = (session.round_state.clone(), Batch::new(&mut session.random, is_large));
+    let shared = session.round_state.clone();
+    let batch = Batch::new(&mut session.random, is_large);
     let (topic, partition) = TOPIC_PARTITION_PAIRS[partition_index];
     let send = async |client: &IggyClient| {
         shared.partition_model(partition_index).record_send(batch);
@@ -124,8 +125,8 @@ pub async fn commit_consumer_offset(
     partition_index: usize,
     offset: u64,
 ) -> Result<(), IggyError> {
-    let (reader, (topic, partition)) =
-        (Consumer::new(id(MANUAL_COMMIT_CONSUMER)), TOPIC_PARTITION_PAIRS[partition_index]);
+    let reader = Consumer::new(id(MANUAL_COMMIT_CONSUMER));
+    let (topic, partition) = TOPIC_PARTITION_PAIRS[partition_index];
     session.round_state.partition_model(partition_index).record_offset_store_request(offset);
     let store = async |it: &IggyClient| {
         it.store_consumer_offset(&reader, &id(STREAM), &id(topic), Some(partition), offset).await
@@ -140,14 +141,16 @@ pub async fn commit_consumer_offset(
 /// offsets and reads them back. It reads [`SLOW_CONSUMER_PARTITION`] for only 3 s in every 15, so
 /// that unread messages there become older than `SHORT_EXPIRY`.
 pub async fn tail_partitions(mut session: ClientSession, partitions: Vec<usize>) {
-    let (shared, begin) = (session.round_state.clone(), Instant::now());
-    let (stream, reader) = (id(STREAM), Consumer::new(id(MANUAL_COMMIT_CONSUMER)));
+    let shared = session.round_state.clone();
+    let begin = Instant::now();
+    let stream = id(STREAM);
+    let reader = Consumer::new(id(MANUAL_COMMIT_CONSUMER));
     let mut next = [0; TOPIC_PARTITION_PAIRS.len()];
     while shared.is_running() {
         session.pause(10..40).await;
         let at = session.random.pick(&partitions);
-        let (topic, partition) =
-            (id(TOPIC_PARTITION_PAIRS[at].0), Some(TOPIC_PARTITION_PAIRS[at].1));
+        let topic = id(TOPIC_PARTITION_PAIRS[at].0);
+        let partition = Some(TOPIC_PARTITION_PAIRS[at].1);
         let is_paused = begin.elapsed().as_secs() % 15 < 12
             || shared.is_slow_consumer_paused.load(Ordering::Relaxed);
         if at == SLOW_CONSUMER_PARTITION && is_paused {
@@ -181,10 +184,11 @@ pub async fn tail_partitions(mut session: ClientSession, partitions: Vec<usize>)
 /// Polls the partition at index `partition_index` of [`TOPIC_PARTITION_PAIRS`] with auto-commit and
 /// sends nothing else, so that no other request redirects the SDK to a new leader.
 pub async fn consume_without_group(mut session: ClientSession, partition_index: usize) {
-    let (shared, (topic, partition)) =
-        (session.round_state.clone(), TOPIC_PARTITION_PAIRS[partition_index]);
-    let (stream, plain, next) =
-        (id(STREAM), Consumer::new(id(AUTO_COMMIT_CONSUMER)), PollingStrategy::next());
+    let shared = session.round_state.clone();
+    let (topic, partition) = TOPIC_PARTITION_PAIRS[partition_index];
+    let stream = id(STREAM);
+    let plain = Consumer::new(id(AUTO_COMMIT_CONSUMER));
+    let next = PollingStrategy::next();
     while shared.is_running() {
         session.pause(40..120).await;
         let poll = async |client: &IggyClient| {
@@ -211,7 +215,9 @@ pub async fn consume_without_group(mut session: ClientSession, partition_index: 
 /// repeats some, so only their offsets and content are checked.
 pub async fn consume_in_group(mut session: ClientSession, topic: &'static str) {
     let shared = session.round_state.clone();
-    let (stream, group, next) = (id(STREAM), Consumer::group(id(GROUP)), PollingStrategy::next());
+    let stream = id(STREAM);
+    let group = Consumer::group(id(GROUP));
+    let next = PollingStrategy::next();
     let mut is_member = false;
     while shared.is_running() {
         session.pause(20..80).await;
@@ -248,7 +254,8 @@ pub async fn poll(
     from: u64,
     count: u32,
 ) -> Result<PolledMessages, IggyError> {
-    let (reader, from) = (Consumer::new(id(MANUAL_COMMIT_CONSUMER)), PollingStrategy::offset(from));
+    let reader = Consumer::new(id(MANUAL_COMMIT_CONSUMER));
+    let from = PollingStrategy::offset(from);
     client
         .poll_messages(&id(stream), &id(topic), Some(partition), &reader, &from, count, false)
         .await

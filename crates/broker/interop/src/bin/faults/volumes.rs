@@ -198,8 +198,8 @@ pub fn make_quorum_need_follower_with_full_disk(
     random: &mut Rng,
 ) -> Result<(), String> {
     exhaust_disk(harness, full, random)?;
-    let (stream, mut others) =
-        (ScratchStream::create_filled(harness, 2, random)?, harness.other_nodes(full));
+    let stream = ScratchStream::create_filled(harness, 2, random)?;
+    let mut others = harness.other_nodes(full);
     random.shuffle(&mut others);
     let (lost, rest) = others.split_at(harness.all_nodes().len() / 2);
     harness
@@ -229,7 +229,8 @@ pub fn fill_leaders_streams_volume(
     random: &mut Rng,
 ) -> Result<(), String> {
     let point = harness.directory.join(format!("volume-{}", random.next_u64()));
-    let (volume, moved) = (SimulatedDisk::new(&point)?, point.join("streams"));
+    let volume = SimulatedDisk::new(&point)?;
+    let moved = point.join("streams");
     let streams = harness.cluster.nodes[node].data_dir.join("streams");
     let relocate =
         |from: &Path, to: &Path| run_command(Command::new("mv").arg("-T").args([from, to]));

@@ -97,7 +97,8 @@ impl WorkloadClient {
     }
 
     async fn poll_from(&self, offset: u64) -> PolledMessages {
-        let (me, from) = (Consumer::new(id("me")), PollingStrategy::offset(offset));
+        let me = Consumer::new(id("me"));
+        let from = PollingStrategy::offset(offset);
         let WorkloadClient { client, stream, topic, workload: shape, .. } = self;
         client
             .poll_messages(stream, topic, Some(0), &me, &from, shape.messages_per_request, false)

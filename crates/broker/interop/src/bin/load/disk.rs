@@ -128,7 +128,8 @@ pub async fn run_disk_workloads(args: &Args) {
 }
 
 async fn measure_workload(mut broker: Broker, load: DiskWorkload, time: Duration) -> String {
-    let (stream, client) = (id("s"), broker.client().await);
+    let stream = id("s");
+    let client = broker.client().await;
     client.create_stream("s").await.unwrap();
     for (topic, count) in [("bulk", load.partitions), ("cold", 1), ("durable", 1)] {
         let options = TopicCreateOptions {
@@ -150,12 +151,14 @@ async fn measure_workload(mut broker: Broker, load: DiskWorkload, time: Duration
         client.flush_unsaved_buffer(&stream, &id("cold"), 0, true).await.unwrap();
         broker.kill_and_restart();
     }
-    let (mut clients, probers) = (Vec::new(), [broker.client().await, broker.client().await]);
+    let mut clients = Vec::new();
+    let probers = [broker.client().await, broker.client().await];
     for _ in 0..load.producers {
         clients.push(broker.client().await);
     }
     let cpu_before = cpu_seconds(broker.pid());
-    let (began, first) = (Instant::now(), device_write_count());
+    let began = Instant::now();
+    let first = device_write_count();
     let times = RunSchedule { start: began, midpoint: began + time / 2, end: began + time };
     let producers: JoinSet<_> = (0..)
         .zip(clients)
@@ -167,7 +170,9 @@ async fn measure_workload(mut broker: Broker, load: DiskWorkload, time: Duration
     sleep_until(times.end.into()).await;
     let second_half_writes = device_write_count() - half;
     let per_second = 2.0 * second_half_writes / time.as_secs_f64();
-    let (mut sends, mut latencies, mut flushes) = (0, Latencies::new(), JoinSet::new());
+    let mut sends = 0;
+    let mut latencies = Latencies::new();
+    let mut flushes = JoinSet::new();
     for (number, (client, count, own)) in (0..).zip(producers.join_all().await) {
         sends += u64::from(count);
         latencies.add(own);
@@ -178,10 +183,11 @@ async fn measure_workload(mut broker: Broker, load: DiskWorkload, time: Duration
         });
     }
     flushes.join_all().await;
-    let (seconds, messages) =
-        (began.elapsed().as_secs_f64(), sends * u64::from(load.messages_per_batch));
+    let seconds = began.elapsed().as_secs_f64();
+    let messages = sends * u64::from(load.messages_per_batch);
     let megabytes = messages as f64 * PAYLOAD_BYTES as f64 / 1e6;
-    let (rate, per_megabyte) = (megabytes / seconds, (device_write_count() - first) / megabytes);
+    let rate = megabytes / seconds;
+    let per_megabyte = (device_write_count() - first) / megabytes;
     let cpu_per_gigabyte = 1e3 * (cpu_seconds(broker.pid()) - cpu_before) / megabytes;
     let sends_per_write = latencies.second_half.len() as f64 / second_half_writes;
     let stored = broker.client().await.get_topic(&stream, &id("bulk")).await.unwrap().unwrap();
@@ -209,7 +215,8 @@ async fn produce_and_count_sends(
     times: RunSchedule,
 ) -> (IggyClient, u32, Latencies) {
     let mut messages = workload::batch_for_client(number as usize, load.messages_per_batch);
-    let (mut sends, mut latencies) = (0, Latencies::new());
+    let mut sends = 0;
+    let mut latencies = Latencies::new();
     while Instant::now() < times.end {
         let due =
             |rate| times.start + Duration::from_secs(1) * (sends * load.producers + number) / rate;
@@ -225,11 +232,14 @@ async fn produce_and_count_sends(
 
 async fn run_latency_probes([sender, poller]: [IggyClient; 2], times: RunSchedule) -> String {
     let [mut sends, mut polls] = [(); 2].map(|()| Latencies::new());
-    let (mut message, consumer) = (workload::batch_for_client(0, 1), Consumer::new(id("me")));
+    let mut message = workload::batch_for_client(0, 1);
+    let consumer = Consumer::new(id("me"));
     sleep_until(times.midpoint.into()).await;
     for batch in (0..COLD_READ_BATCHES).rev().take_while(|_| Instant::now() < times.end) {
         let poll = async {
-            let (stream, topic, from) = (id("s"), id("cold"), PollingStrategy::offset(100 * batch));
+            let stream = id("s");
+            let topic = id("cold");
+            let from = PollingStrategy::offset(100 * batch);
             let polled =
                 poller.poll_messages(&stream, &topic, Some(0), &consumer, &from, 1, false).await;
             assert_eq!(polled.unwrap().messages.len(), 1);
@@ -246,7 +256,8 @@ async fn run_latency_probes([sender, poller]: [IggyClient; 2], times: RunSchedul
 /// Returns the number of writes that the data directory's block device has completed.
 fn device_write_count() -> f64 {
     let device = std::fs::metadata(test_data_parent_dir()).unwrap().dev();
-    let (major, minor) = ((device >> 8) & 0xfff, (device & 0xff) | ((device >> 12) & 0xf_ff00));
+    let major = (device >> 8) & 0xfff;
+    let minor = (device & 0xff) | ((device >> 12) & 0xf_ff00);
     let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat"));
     stat.expect("CORELOG_TEST_DIR is on a block device")
         .split_whitespace()

@@ -33,11 +33,13 @@ async fn measure_and_check_all_logged_in(name: &str, broker: &Broker, count: usi
     let build = |_| broker.endpoint().builder().build().unwrap();
     let clients: Vec<IggyClient> = (0..count).map(build).collect();
     let cpu = || (cpu_seconds(broker.pid()), cpu_seconds(std::process::id()));
-    let (before, begin) = (cpu(), Instant::now());
+    let before = cpu();
+    let begin = Instant::now();
     let tasks: Vec<_> =
         clients.into_iter().map(|client| tokio::spawn(log_in(client, begin))).collect();
     // Every connection stays open until the last client is done.
-    let (mut clients, mut seconds) = (Vec::new(), Vec::new());
+    let mut clients = Vec::new();
+    let mut seconds = Vec::new();
     let mut failures = BTreeMap::<String, usize>::new();
     for task in tasks {
         let (client, outcome) = task.await.unwrap();

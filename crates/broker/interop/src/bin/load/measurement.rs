@@ -65,7 +65,8 @@ pub async fn measure<C: LoadClient>(
     payload: u64,
     clients: Vec<C>,
 ) -> (Measurement, Vec<C>) {
-    let (progress, read_before) = (Arc::new(Progress::default()), device_read_bytes(pid));
+    let progress = Arc::new(Progress::default());
+    let read_before = device_read_bytes(pid);
     let tasks: Vec<_> = clients
         .into_iter()
         .map(|client| tokio::spawn(send_requests_until_stopped(client, progress.clone())))
@@ -74,13 +75,16 @@ pub async fn measure<C: LoadClient>(
     let requests = || progress.requests.load(Ordering::Relaxed);
     progress.is_measuring.store(true, Ordering::Relaxed);
     let cpu = || (cpu_seconds(pid), cpu_seconds(std::process::id()));
-    let (begin, before, cpu_before) = (Instant::now(), requests(), cpu());
+    let begin = Instant::now();
+    let before = requests();
+    let cpu_before = cpu();
     while begin.elapsed() < limit.time && (requests() - before) * payload < limit.payload_bytes {
         sleep(PROGRESS_CHECK_INTERVAL).await;
     }
     progress.is_measuring.store(false, Ordering::Relaxed);
-    let (seconds, requests, cpu_after) =
-        (begin.elapsed().as_secs_f64(), requests() - before, cpu());
+    let seconds = begin.elapsed().as_secs_f64();
+    let requests = requests() - before;
+    let cpu_after = cpu();
     progress.is_stopping.store(true, Ordering::Relaxed);
     let served = progress.requests.load(Ordering::Relaxed) * payload;
     let mut outcome = Measurement {

@@ -40,8 +40,8 @@ pub(super) struct RetryingStore {
 
 impl RetryingStore {
     pub(super) fn new(tier: &Tier, policy: RetryPolicy) -> Self {
-        let (store, first_response_timeout) =
-            (Arc::clone(&tier.store), tier.first_response_timeout);
+        let store = Arc::clone(&tier.store);
+        let first_response_timeout = tier.first_response_timeout;
         RetryingStore {
             store,
             policy,
@@ -87,11 +87,15 @@ impl RetryingStore {
         key: &str,
         request: impl Fn(&dyn ObjectStore, &str) -> Request<T> + 'static,
     ) -> Request<T> {
-        let (first, this, key) = (request(&*self.store, key), self.clone(), key.to_owned());
+        let first = request(&*self.store, key);
+        let this = self.clone();
+        let key = key.to_owned();
         Box::pin(async move {
             let last_error = Cell::new(None);
             let attempts = async {
-                let (since, mut result, mut repeats) = (Instant::now(), first.await, 0);
+                let since = Instant::now();
+                let mut result = first.await;
+                let mut repeats = 0;
                 while result.as_ref().is_err_and(|error| error.kind == StoreErrorKind::Unavailable)
                 {
                     let Some(pause) = this.retry_delay(repeats, since.elapsed()) else {
@@ -106,7 +110,8 @@ impl RetryingStore {
             };
             let timeout = async {
                 boxed(this.wait_for_first_response_timeout()).await;
-                let (location, waited) = (this.location(), this.first_response_timeout);
+                let location = this.location();
+                let waited = this.first_response_timeout;
                 let why = format!("{location} did not respond within {waited:?}");
                 Err(last_error.take().unwrap_or(StoreError::new(StoreErrorKind::Unavailable, why)))
             };
@@ -144,13 +149,15 @@ impl ObjectStore for RetryingStore {
     }
 
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
-        let (sent, expected) = (bytes.clone(), expected.cloned());
+        let sent = bytes.clone();
+        let expected = expected.cloned();
         let written =
             self.retry(key, move |store, key| store.put_if(key, sent.clone(), expected.as_ref()));
         if self.policy == RetryPolicy::OneRetryPerWrite {
             return written;
         }
-        let (this, key) = (self.clone(), key.to_owned());
+        let this = self.clone();
+        let key = key.to_owned();
         Box::pin(async move {
             match written.await {
                 // If the response to a successful write was lost, its retry fails with a conflict.

@@ -72,7 +72,8 @@ impl BucketManifestClaim {
 
     pub(super) fn divergence(&self, copies: &PartitionCopies) -> Option<Divergence> {
         let LogComparison::Diverged(fork) = self.comparison_with_local_log else { return None };
-        let (local_end, bucket_end) = (copies.local_log.as_ref()?.end_offset, self.manifest.end());
+        let local_end = copies.local_log.as_ref()?.end_offset;
+        let bucket_end = self.manifest.end();
         Some(Divergence { partition: copies.id, offset: fork.offset, local_end, bucket_end })
     }
 
@@ -86,8 +87,9 @@ impl BucketManifestClaim {
         on_divergence: OnDivergence,
         merge_offsets: impl Fn(&LocalLog, &RemoteManifest) -> Result<Vec<OffsetEntry>, IoError>,
     ) -> Result<BucketManifestClaim, TakeOverError> {
-        let (incarnation, log, mut attempt) =
-            (self.manifest.incarnation, copies.local_log.as_ref(), 0);
+        let incarnation = self.manifest.incarnation;
+        let log = copies.local_log.as_ref();
+        let mut attempt = 0;
         loop {
             attempt += 1;
             if self.manifest.generation > generation {
@@ -125,7 +127,8 @@ impl BucketManifestClaim {
             }
             (self.manifest.generation, self.manifest.sequence) =
                 (generation, self.manifest.sequence + 1);
-            let (key, bytes) = (manifest_key(incarnation), self.manifest.encode().into());
+            let key = manifest_key(incarnation);
+            let bytes = self.manifest.encode().into();
             match tier.store.put_if(&key, bytes, self.manifest_object_version.as_ref()).await {
                 Ok(_) => return Ok(self),
                 Err(error)

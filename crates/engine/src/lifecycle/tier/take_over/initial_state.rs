@@ -92,7 +92,8 @@ impl LocalAndBucketState {
             unknown.copied().collect(),
         )?;
         ids.extend(orphans.iter().flat_map(CatalogModel::partitions_by_incarnation));
-        let (ids, journaled) = (Vec::from_iter(ids), journaled_batches_by_incarnation(dir)?);
+        let ids = Vec::from_iter(ids);
+        let journaled = journaled_batches_by_incarnation(dir)?;
         let copies = try_map_concurrently(&ids, async |&(incarnation, id)| {
             let is_here = match dir.classify_partition_dir(id)? {
                 PartitionDirContents::Empty => false,
@@ -262,10 +263,8 @@ impl LocalAndBucketState {
             || (is_trusted
                 && (conflict.is_caused_by_remote_purge
                     || conflict.local_incarnations.iter().all(is_unused)));
-        let (keeps_local, is_empty) = (
-            on_divergence == OnDivergence::KeepLocal,
-            conflict.remote_incarnations.iter().all(is_unused),
-        );
+        let keeps_local = on_divergence == OnDivergence::KeepLocal;
+        let is_empty = conflict.remote_incarnations.iter().all(is_unused);
         match is_replaced && !(keeps_local && is_empty) {
             true => Some(MergeSide::Bucket),
             false => (keeps_local || is_empty).then_some(MergeSide::Local),
@@ -273,10 +272,8 @@ impl LocalAndBucketState {
     }
 
     fn divergence_for_id_conflict(&self, bucket_incarnation: u64) -> Divergence {
-        let (partition, bucket_end) = (
-            self.copies_by_incarnation[&bucket_incarnation].id,
-            self.copies_by_incarnation[&bucket_incarnation].bucket_end_offset(),
-        );
+        let partition = self.copies_by_incarnation[&bucket_incarnation].id;
+        let bucket_end = self.copies_by_incarnation[&bucket_incarnation].bucket_end_offset();
         let ours = self
             .local_catalog
             .incarnation(partition)
@@ -299,10 +296,8 @@ impl LocalAndBucketState {
             .chain(self.highest_generation_by_incarnation.keys())
             .copied()
             .collect();
-        let (live, deleted) = (
-            merged.partitions_by_incarnation(),
-            merged.incarnations_to_delete_from_bucket().collect::<HashSet<_>>(),
-        );
+        let live = merged.partitions_by_incarnation();
+        let deleted = merged.incarnations_to_delete_from_bucket().collect::<HashSet<_>>();
         all.retain(|incarnation| {
             !live.contains_key(incarnation)
                 && !self.is_deleted_in_bucket(*incarnation)

@@ -54,7 +54,8 @@ pub(super) fn move_partition_dir_aside(
     id: PartitionId,
     incarnation: u64,
 ) -> Result<PathBuf, IoError> {
-    let (from, PartitionId { stream, topic, partition }) = (dir.partition_dir(id), id);
+    let from = dir.partition_dir(id);
+    let PartitionId { stream, topic, partition } = id;
     create_dirs(&dir.trash_dir())?;
     let in_trash =
         dir.trash_dir().join(names::trash_entry_name(stream, topic, partition, incarnation));
@@ -91,7 +92,8 @@ pub(super) fn create_partition_dir(
     gaps: &[Range<u64>],
     previous: Option<&LocalLog>,
 ) -> Result<Option<PathBuf>, IoError> {
-    let (path, draft) = (dir.partition_dir(entry.id), staging_dir_path(dir, entry.id));
+    let path = dir.partition_dir(entry.id);
+    let draft = staging_dir_path(dir, entry.id);
     let _ = proven::remove_dir_all(&draft);
     create_dirs(&draft)?;
     if let Some(log) = previous {
@@ -233,10 +235,11 @@ pub(super) fn store_consumer_offsets(
     if read_consumer_offsets(log, incarnation)?.unwrap_or_default() == entries {
         return Ok(());
     }
-    let (path, entries) = (log.path.join(CONSUMER_OFFSETS_FILE), entries.to_vec());
+    let path = log.path.join(CONSUMER_OFFSETS_FILE);
+    let entries = entries.to_vec();
     let slot_len = OffsetTable::slot_len(entries.len());
-    let (mut table, mut bytes) =
-        (OffsetTable { sequence: 0, incarnation, entries }, vec![0; 2 * slot_len]);
+    let mut table = OffsetTable { sequence: 0, incarnation, entries };
+    let mut bytes = vec![0; 2 * slot_len];
     for slot in bytes.chunks_mut(slot_len) {
         table.sequence += 1;
         table.encode(slot);

@@ -71,16 +71,17 @@ pub fn take_over(
     let (dir, _lock) = lock_data_dir(path.as_ref())?;
     let tier = &tier.with_retries();
     let store = &*tier.store;
-    let (id, marker, mut attempt) =
-        (owner_file::random_owner_id(&dir)?, dir.root().join(INCOMPLETE_MARKER), 0);
+    let id = owner_file::random_owner_id(&dir)?;
+    let marker = dir.root().join(INCOMPLETE_MARKER);
+    let mut attempt = 0;
     let recorded = CatalogMergePrecedence::decode(&read_file_prefix(&marker, 4096)?);
     let mut plan = TakeOverPlan::prepare(&dir, tier, on_divergence, recorded)?;
     block_on(probe_store(store, id))?;
     local_file_changes::replace_file_durably(&marker, plan.precedence.encode().as_bytes(), 0o644)?;
     let catalog = loop {
         attempt += 1;
-        let (catalog, before) =
-            (plan.catalog_to_publish(id), &plan.initial_state.bucket_catalog_object);
+        let catalog = plan.catalog_to_publish(id);
+        let before = &plan.initial_state.bucket_catalog_object;
         if before.value.is_none()
             || plan.report.is_copy_overruled
             || !plan.report.unlisted.is_empty()

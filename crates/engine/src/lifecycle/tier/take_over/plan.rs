@@ -61,8 +61,8 @@ impl<'a> TakeOverPlan<'a> {
                 .local_catalog
                 .merge(&CatalogModel::default(), newer, &mut |_| MergeSide::Local)?;
         }
-        let (entries, live_incarnations) =
-            (merged.model.partition_entries(), merged.model.partitions_by_incarnation());
+        let entries = merged.model.partition_entries();
+        let live_incarnations = merged.model.partitions_by_incarnation();
         let examined = try_map_concurrently(&entries, async |entry| {
             let copies = &survey.copies_by_incarnation[&entry.incarnation];
             match boxed(BucketManifestClaim::prepare(
@@ -133,7 +133,8 @@ impl<'a> TakeOverPlan<'a> {
     /// Claims the manifests and updates the directory. Call it after `catalog` has been written to
     /// the bucket.
     pub(super) fn execute(mut self, catalog: &RemoteCatalog) -> Result<TakenOver, TakeOverError> {
-        let (dir, local) = (self.dir, &self.initial_state.local_catalog);
+        let dir = self.dir;
+        let local = &self.initial_state.local_catalog;
         for PartitionEntry { id, incarnation, .. } in local.partition_entries() {
             if !self.live_partitions_by_incarnation.contains_key(&incarnation)
                 && self.initial_state.copies_by_incarnation[&incarnation].local_log.is_some()
@@ -195,10 +196,8 @@ impl<'a> TakeOverPlan<'a> {
         claim: BucketManifestClaim,
         gaps: &[Range<u64>],
     ) -> Result<Vec<Adjustment>, IoError> {
-        let (
-            BucketManifestClaim { manifest, comparison_with_local_log: comparison, .. },
-            incarnation,
-        ) = (claim, entry.incarnation);
+        let BucketManifestClaim { manifest, comparison_with_local_log: comparison, .. } = claim;
+        let incarnation = entry.incarnation;
         let Some(log) = &self.initial_state.copies_by_incarnation[&incarnation].local_log else {
             return self.create_partition_from_bucket(entry, manifest, gaps);
         };
@@ -251,8 +250,8 @@ impl<'a> TakeOverPlan<'a> {
         manifest: PublishedManifest,
         gaps: &[Range<u64>],
     ) -> Result<Vec<Adjustment>, IoError> {
-        let (&PartitionEntry { id, incarnation, .. }, local) =
-            (entry, &self.initial_state.local_catalog);
+        let &PartitionEntry { id, incarnation, .. } = entry;
+        let local = &self.initial_state.local_catalog;
         let is_listed = local.incarnation(id) == Some(incarnation);
         let mut changes = vec![Adjustment::Added(manifest.first_visible_offset()..manifest.end())];
         match self.dir.classify_partition_dir(id)? {
@@ -293,10 +292,8 @@ impl<'a> TakeOverPlan<'a> {
         log: &LocalLog,
         manifest: &RemoteManifest,
     ) -> Result<Vec<OffsetEntry>, IoError> {
-        let (ours, is_longer) = (
-            local_file_changes::read_consumer_offsets(log, entry.incarnation)?,
-            manifest.end() > log.end_offset,
-        );
+        let ours = local_file_changes::read_consumer_offsets(log, entry.incarnation)?;
+        let is_longer = manifest.end() > log.end_offset;
         let CatalogMergePrecedence {
             newer_side: newer,
             is_bucket_owner_unconfirmed: is_unconfirmed,

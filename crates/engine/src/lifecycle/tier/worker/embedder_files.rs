@@ -61,7 +61,8 @@ impl WorkerState {
     ) -> Result<FileNamesAndContents, IoError> {
         let EmbedderFilesAtStartup { missing_or_damaged: lost, intact_file_checksums: intact } =
             at_startup;
-        let (mut files, mut withheld) = (VecMap::from_iter(stored), 0);
+        let mut files = VecMap::from_iter(stored);
+        let mut withheld = 0;
         files.retain(|name, bytes| {
             self.tier.file_validators.get(name).is_none_or(|is_sound| is_sound(bytes))
         });

@@ -61,8 +61,8 @@ impl<'a> CatalogPublisher<'a> {
             }
         };
         state.raise_catalog_sequence_to_owner_record(&mut view, &owner);
-        let (store, ownership) =
-            (state.tier.object_store_with_one_write_retry(), Arc::clone(&state.bucket_ownership));
+        let store = state.tier.object_store_with_one_write_retry();
+        let ownership = Arc::clone(&state.bucket_ownership);
         CatalogPublisher {
             state,
             bucket: Bucket::new(store, ownership, owner, now_us()),
@@ -132,9 +132,10 @@ impl<'a> CatalogPublisher<'a> {
     /// Reads the bucket's catalog, and replaces it unless it is up to date or newer than the local
     /// one.
     async fn update_bucket_catalog(&mut self) -> Result<(), TierError> {
-        let (state, owner) = (self.state, self.bucket.owner());
-        let (changes, files) =
-            (state.catalog_change_count.load(Ordering::Acquire), state.file_fingerprints());
+        let state = self.state;
+        let owner = self.bucket.owner();
+        let changes = state.catalog_change_count.load(Ordering::Acquire);
+        let files = state.file_fingerprints();
         let mut view = self.local_catalog()?;
         let examined = boxed(self.examine_bucket(&view.catalog)).await;
         let stored = examined.inspect_err(|_| state.request_catalog_publication())?;
@@ -197,7 +198,8 @@ impl<'a> CatalogPublisher<'a> {
         view: &mut LocalCatalogInBucketFormat,
         stored: &RemoteCatalog,
     ) -> Result<(), TierError> {
-        let (state, unknown) = (self.state, view.unknown_incarnations(stored));
+        let state = self.state;
+        let unknown = view.unknown_incarnations(stored);
         let is_behind = |first: &LocalCatalogInBucketFormat| {
             let claim_rule = match state.data_dir_contains(SAVED_CATALOG_FILE) {
                 true => ClaimRule::Required,
@@ -273,7 +275,8 @@ impl<'a> CatalogPublisher<'a> {
 
     /// Starts or resumes the grace period of each incarnation in `ended` that is not scheduled yet.
     fn schedule_deletions(&mut self, ended: &[u64]) -> Result<(), TierError> {
-        let (state, grace) = (self.state, self.state.tier.deletion_grace_period());
+        let state = self.state;
+        let grace = self.state.tier.deletion_grace_period();
         let new = Vec::from_iter(
             ended
                 .iter()
@@ -297,7 +300,8 @@ impl<'a> CatalogPublisher<'a> {
     /// Deletes the objects of a batch of partitions whose grace period is over. Returns whether it
     /// deleted any.
     async fn delete_objects_if_due(&mut self) -> Result<bool, TierError> {
-        let (state, now) = (self.state, Instant::now());
+        let state = self.state;
+        let now = Instant::now();
         let due = self.deletion_due_at_by_incarnation.iter().filter(|(_, due)| **due <= now);
         let due: Vec<u64> = due.map(|(ended, _)| *ended).take(CONCURRENT_DELETIONS_MAX).collect();
         if due.is_empty() || !self.bucket.may_bury() {
