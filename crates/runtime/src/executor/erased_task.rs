@@ -6,6 +6,7 @@
 //! same, but would add an allocation to every write.
 #![allow(unsafe_code, reason = "a future that is stored as bytes: crates/UNSAFE.md")]
 
+use std::cell::UnsafeCell;
 use std::future::Future;
 use std::marker::{PhantomData, PhantomPinned};
 use std::mem::MaybeUninit;
@@ -50,8 +51,11 @@ pub(super) struct ErasedTask<const BYTES: usize> {
     _pinned: PhantomPinned,
 }
 
+/// A suspended future holds mutable references into itself. A reference to the task, or to a wrapper
+/// around it, must leave those valid. `UnsafeCell` keeps a shared reference from counting as a read
+/// of these bytes, and the task's `PhantomPinned` keeps a mutable one from claiming to be unique.
 #[repr(C, align(16))]
-struct Storage<const BYTES: usize>(MaybeUninit<[u8; BYTES]>);
+struct Storage<const BYTES: usize>(UnsafeCell<MaybeUninit<[u8; BYTES]>>);
 
 impl<const BYTES: usize> ErasedTask<BYTES> {
     const fn fits<F>() -> bool {
@@ -63,9 +67,9 @@ impl<const BYTES: usize> ErasedTask<BYTES> {
     /// If `task` does not fit.
     fn new<F: Future<Output = ()> + 'static>(task: F) -> Self {
         assert!(const { Self::fits::<F>() });
-        let mut storage = Storage(MaybeUninit::uninit());
+        let storage = Storage(UnsafeCell::new(MaybeUninit::uninit()));
         // SAFETY: the storage is large enough for an `F`, and aligned for it.
-        unsafe { (&raw mut storage).cast::<F>().write(task) };
+        unsafe { storage.0.get().cast::<F>().write(task) };
         ErasedTask {
             storage,
             as_future: |address| address.cast::<F>(),
@@ -74,8 +78,8 @@ impl<const BYTES: usize> ErasedTask<BYTES> {
         }
     }
 
-    fn future(&mut self) -> *mut dyn Future<Output = ()> {
-        (self.as_future)((&raw mut self.storage).cast())
+    fn future(&self) -> *mut dyn Future<Output = ()> {
+        (self.as_future)(self.storage.0.get().cast())
     }
 }
 
@@ -84,8 +88,9 @@ impl<const BYTES: usize> Future for ErasedTask<BYTES> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         // SAFETY: the storage holds the future from `new` until `drop`. It is structurally pinned:
-        // it is never moved out of `self`, which is not `Unpin`.
-        unsafe { Pin::new_unchecked(&mut *self.get_unchecked_mut().future()) }.poll(cx)
+        // it is never moved out of `self`, which is not `Unpin`. `self` is borrowed mutably, so nothing
+        // else accesses the future during the poll.
+        unsafe { Pin::new_unchecked(&mut *self.future()) }.poll(cx)
     }
 }
 

@@ -133,8 +133,11 @@ impl<F: Future> Future for PollMailboxFirst<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        crate::ring::with_cross_thread_wake_priority(self.before_poll);
-        self.project().task.poll(cx)
+        // Project first. Reading a field through `self` would make a shared reference to all of the
+        // task, which may hold mutable references into itself.
+        let this = self.project();
+        crate::ring::with_cross_thread_wake_priority(*this.before_poll);
+        this.task.poll(cx)
     }
 }
 
