@@ -1,7 +1,8 @@
 //! The limit on locked memory, RLIMIT_MEMLOCK, which all processes of a user share.
 //!
-//! Registered buffers are charged to it, and since Linux 6.14 rings are too: about 64 KiB
-//! per shard. A shard needs its rings but can do without registration, so the rings come first.
+//! Registered buffers are charged to it. Some kernels charge rings too, about 64 KiB per shard: those
+//! before Linux 5.12, and those from 6.14 on without the fix that 7.3 has. Nothing here depends on
+//! the version. A shard needs its rings but can do without registration, so the rings come first.
 
 use std::time::Duration;
 use std::{fs, io, thread};
