@@ -5,11 +5,9 @@
 //! [`RemoteWakeQueue`] from other threads. If another thread drops the last waker, the task is sent
 //! back in the same way, to be dropped on its own thread.
 
-#![allow(unsafe_code, reason = "a pinned task that is dropped by hand: crates/UNSAFE.md")]
-
 use std::cell::{Cell, RefCell};
 use std::future::Future;
-use std::mem::ManuallyDrop;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -17,6 +15,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use async_task::{Builder, Runnable};
+use pin_project_lite::pin_project;
 
 use super::local_state::{self, LocalExecutorState};
 use super::remote_wake::{NextTaskLink, RemoteWakeQueue};
@@ -73,30 +72,32 @@ impl Drop for LiveTaskGuard {
     }
 }
 
-/// Catches the panics of a task, including those of its destructor, on which `async-task` would
-/// abort.
-struct PanicSafeTask<F> {
-    task: ManuallyDrop<F>,
-    _live_guard: LiveTaskGuard,
+pin_project! {
+    /// Catches the panics of a task, including those of its destructor, on which `async-task` would
+    /// abort.
+    struct PanicSafeTask<F> {
+        // `None` only once this is dropped.
+        #[pin]
+        task: Option<F>,
+        live_guard: LiveTaskGuard,
+    }
+
+    impl<F> PinnedDrop for PanicSafeTask<F> {
+        fn drop(this: Pin<&mut Self>) {
+            ignore_panic(|| this.project().task.set(None));
+        }
+    }
 }
 
 impl<F: Future<Output = ()>> Future for PanicSafeTask<F> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        // SAFETY: the task is structurally pinned: it is never moved out of `self`, neither here
-        // nor when `self` is dropped.
-        let task = unsafe { self.map_unchecked_mut(|this| &mut *this.task) };
         let mut polled = Poll::Ready(());
-        ignore_panic(|| polled = task.poll(cx));
+        if let Some(task) = self.project().task.as_pin_mut() {
+            ignore_panic(|| polled = task.poll(cx));
+        }
         polled
-    }
-}
-
-impl<F> Drop for PanicSafeTask<F> {
-    fn drop(&mut self) {
-        // SAFETY: the task is dropped in place, exactly once, and is not accessed afterwards.
-        ignore_panic(|| unsafe { ManuallyDrop::drop(&mut self.task) });
     }
 }
 
@@ -115,7 +116,7 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) {
     let live_guard =
         LiveTaskGuard { slot: local.live_tasks.reserve_slot(), local: Rc::clone(&local) };
     let number = live_guard.slot;
-    let caught = PanicSafeTask { task: ManuallyDrop::new(task), _live_guard: live_guard };
+    let caught = PanicSafeTask { task: Some(task), live_guard };
     let remote = Arc::clone(&local.remote_wakes);
     let schedule = move |ready: ReadyTask| schedule(&remote, ready);
     let builder = Builder::new().propagate_panic(false).metadata(NextTaskLink::default());
@@ -145,7 +146,7 @@ pub(crate) fn with_cross_thread_wake_priority(wakes: impl FnOnce()) {
 /// Puts a woken task into a run queue if this is its executor's thread, and sends it to that thread
 /// otherwise.
 fn schedule(remote: &Arc<RemoteWakeQueue>, ready: ReadyTask) {
-    let elsewhere = match local_state::current() {
+    match local_state::current() {
         Some(local) if Arc::ptr_eq(&local.remote_wakes, remote) => {
             let queue = if HAS_REMOTE_PRIORITY.get() {
                 &local.remotely_woken_tasks
@@ -153,12 +154,8 @@ fn schedule(remote: &Arc<RemoteWakeQueue>, ready: ReadyTask) {
                 &local.run_queue
             };
             queue.borrow_mut().push_back(ready);
-            None
         }
-        _ => Some(ready),
-    };
-    if let Some(ready) = elsewhere {
-        remote.push(ready);
+        _ => remote.push(ready),
     }
 }
 
