@@ -28,7 +28,6 @@ use crate::fs::writer::WriteOptions;
 use crate::glommio::executor::GlommioExecutor;
 use crate::glommio::watchdog::Heartbeat;
 use crate::io_thread_limits::IoThreadLimits;
-use crate::memory::buffer::RealBytes;
 use crate::memory::huge_pages::PoolPages;
 use crate::memory::lease::Leases;
 use crate::platform::RealPlatform;
@@ -92,7 +91,7 @@ struct PreparedShard<E> {
 pub(crate) type StartupResult = Result<ShardProperties, StartError>;
 
 /// The leases of a shard, once it has run. Only its thread can free their memory.
-pub(crate) type RemainingLeases = Option<Rc<Leases<RealBytes>>>;
+pub(crate) type RemainingLeases = Option<Rc<Leases>>;
 
 /// The body of a shard thread.
 pub(crate) fn run_shard(

@@ -47,7 +47,7 @@ pub(crate) struct ShardIo {
     volumes: Volumes,
     pub(crate) in_flight: InFlightCounter,
     pub(crate) phase: Cell<ShardPhase>,
-    pub(crate) leases: Rc<Leases<RealBytes>>,
+    pub(crate) leases: Rc<Leases>,
     write_buffer_budget: Budget,
     pub(crate) buffer_allocator: BufferAllocator,
     read_buffer_budget: Budget,

@@ -21,41 +21,16 @@ use std::thread::{self, Thread};
 
 use bytes::Bytes;
 
-/// Bytes that can be lent to other threads.
-///
-/// # Safety
-/// As long as a value of the type or any clone of it exists, even if it is moved, all of the
-/// following must hold: `as_ref` returns the same address and length for the value and its clones,
-/// the bytes do not change, and any thread may read them.
-pub(crate) unsafe trait Lendable: AsRef<[u8]> + Clone + 'static {
-    /// Returns the bytes of lease budget that a lease on this value takes, however short the leased
-    /// slice is.
-    fn pinned_bytes(&self) -> usize {
-        self.as_ref().len()
-    }
-}
-
-// SAFETY: the memory is a runtime's buffer held in an `Rc` (or inside glommio's own
-// reference-counted read result), so it does not move. It is either frozen or the result of a
-// completed read, so it is never written to again.
-unsafe impl Lendable for super::buffer::RealBytes {
-    /// Returns the length, or half of the buffer's memory charge if that is more. The charge can
-    /// far exceed the length: 1 MiB + 4 KiB is charged as 2 MiB, and a read that hit the end of a
-    /// file is charged for its requested length. Counting at least half of it ensures that leased
-    /// buffers occupy at most twice the lease budget. `Limits::read_bytes` allows for that much.
-    fn pinned_bytes(&self) -> usize {
-        self.as_ref().len().max(self.charged_bytes() / 2)
-    }
-}
+use super::buffer::RealBytes;
 
 /// The null link, which marks the bottom of the stack of returned slots.
 const NO_SLOT: u32 = u32::MAX;
 
 /// The leases of one shard, local to its thread.
-pub(crate) struct Leases<T: Lendable> {
+pub(crate) struct Leases {
     returned_slots: Arc<ReturnedSlotStack>,
     /// The buffer that each slot keeps alive.
-    lent_buffers_by_slot: RefCell<Vec<Option<T>>>,
+    lent_buffers_by_slot: RefCell<Vec<Option<RealBytes>>>,
     free_slots: RefCell<Vec<u32>>,
     /// A buffer that is lent to a hundred readers counts against the budget only once.
     usage_by_address: RefCell<HashMap<usize, BufferUsage>>,
@@ -97,9 +72,9 @@ struct LeasedSlice {
     returned_slots: Arc<ReturnedSlotStack>,
 }
 
-// SAFETY: a view only reads memory that, by the contract of `Lendable`, any thread may read as long
-// as the slot holds its value. The slot is emptied only after the view has been dropped. The view
-// never drops any part of the value itself.
+// SAFETY: a view only reads the memory of the `RealBytes` in its slot. That memory is in an `Rc`, so
+// it does not move, and it is frozen or the result of a completed read, so it is never written again.
+// The slot is emptied only after the view has been dropped. The view never drops any part of the value.
 unsafe impl Send for LeasedSlice {}
 
 impl AsRef<[u8]> for LeasedSlice {
@@ -142,7 +117,7 @@ impl ReturnedSlotStack {
     }
 }
 
-impl<T: Lendable> Leases<T> {
+impl Leases {
     /// Creates a table for `slots` leases, which together may pin at most `bytes_max` bytes of
     /// distinct buffers.
     pub(crate) fn new(slots: usize, bytes_max: usize) -> Self {
@@ -164,7 +139,7 @@ impl<T: Lendable> Leases<T> {
 
     /// Lends `range` of `from` to any thread. Returns a copy instead if the slots or the byte
     /// budget are exhausted. Panics if `range` is out of bounds.
-    pub(crate) fn lend(&self, from: &T, range: Range<usize>) -> Bytes {
+    pub(crate) fn lend(&self, from: &RealBytes, range: Range<usize>) -> Bytes {
         let whole = from.as_ref();
         let part = &whole[range.clone()];
         if part.is_empty() {
@@ -197,7 +172,7 @@ impl<T: Lendable> Leases<T> {
 
     /// Stores a clone of `from` in a free slot. Returns `None` if the slots or the byte budget are
     /// exhausted.
-    fn occupy_slot(&self, from: &T) -> Option<u32> {
+    fn occupy_slot(&self, from: &RealBytes) -> Option<u32> {
         let (buffer, len) = address_and_pinned_bytes(from);
         let mut buffers = self.usage_by_address.borrow_mut();
         let lent = buffers.contains_key(&buffer);
@@ -273,12 +248,19 @@ impl<T: Lendable> Leases<T> {
     }
 }
 
-fn address_and_pinned_bytes<T: Lendable>(value: &T) -> (usize, usize) {
+/// Returns the address of `value`, and the bytes of lease budget that a lease on it takes, however
+/// short the leased slice is.
+///
+/// That is its length, or half of the buffer's memory charge if that is more. The charge can far
+/// exceed the length: 1 MiB + 4 KiB is charged as 2 MiB, and a read that hit the end of a file is
+/// charged for its requested length. Counting at least half of it ensures that leased buffers occupy
+/// at most twice the lease budget. `Limits::read_bytes` allows for that much.
+fn address_and_pinned_bytes(value: &RealBytes) -> (usize, usize) {
     let bytes = value.as_ref();
-    (bytes.as_ptr().addr(), value.pinned_bytes())
+    (bytes.as_ptr().addr(), bytes.len().max(value.charged_bytes() / 2))
 }
 
-impl<T: Lendable> Drop for Leases<T> {
+impl Drop for Leases {
     fn drop(&mut self) {
         self.reclaim_returned();
         // Outstanding leases may still be read, so their memory is leaked.
