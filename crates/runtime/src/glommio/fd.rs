@@ -3,9 +3,10 @@
 
 use std::io;
 use std::mem::ManuallyDrop;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
 
 use glommio::io::{BufferedFile, DmaFile};
+use glommio::net::TcpStream;
 use rustix::io::DupFlags;
 
 use super::error::os_error;
@@ -35,6 +36,12 @@ pub(crate) fn dma_file_from_fd(template: &DmaFile, fd: OwnedFd) -> io::Result<Dm
 pub(crate) fn borrow_fd(file: &DmaFile) -> BorrowedFd<'_> {
     // SAFETY: `file` keeps its descriptor open for at least as long as it is borrowed.
     unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) }
+}
+
+/// Returns a glommio stream that owns `fd`, which need not be a socket.
+pub(super) fn stream_from_fd(fd: OwnedFd) -> TcpStream {
+    // SAFETY: the descriptor is open, and its ownership passes to the stream.
+    unsafe { TcpStream::from_raw_fd(fd.into_raw_fd()) }
 }
 
 /// Wraps a timerfd so that glommio can read its ticks. The wrapper never closes `fd`; the owner
