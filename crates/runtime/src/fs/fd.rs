@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 use super::file::FileOpGuard;
 use crate::memory::buffer::RealBytes;
-use crate::ring::{FileIoRequest, IoThreads};
+use crate::ring::{FileIoRequest, FileOperation, IoThreads, ReadWriteArgs};
 
 /// Runs `job` on a file thread with the file's descriptor. Dropping the future does not stop the
 /// job, and the file stays open until the job has finished.
@@ -45,15 +45,12 @@ pub(super) async fn write_on_thread(
 ) -> (IoThreads, io::Result<usize>) {
     let mut kept = ManuallyDrop::new((thread, bytes.clone(), file.keep_open_guard()));
     let (thread, bytes, _) = &mut *kept;
-    let request = FileIoRequest::write(
-        file.handle().as_fd(),
-        &bytes.as_ref()[done..],
-        at + done as u64,
-        with_dsync,
-    );
+    let rest = &bytes.as_ref()[done..];
+    let args = ReadWriteArgs::new(rest.as_ptr().cast_mut(), rest.len(), at + done as u64, None);
+    let write = FileOperation::Write(args, with_dsync);
     // SAFETY: `kept` holds the immutable bytes and the open file until the completion has been
     // taken. If this future is dropped before then, `ManuallyDrop` leaks them, so they stay valid.
-    unsafe { thread.push(request, 0) };
+    thread.push(unsafe { FileIoRequest::new(file.handle().as_fd(), 0, write) }, 0);
     let result = poll_fn(|cx| thread.poll_next_result(cx)).await;
     let written = usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result));
     (ManuallyDrop::into_inner(kept).0, written)

@@ -2,13 +2,13 @@
 //!
 //! The loop sleeps in `ppoll`, because `epoll_wait` rounds its timeout up to a millisecond and older
 //! seccomp profiles deny `epoll_pwait2`.
-#![allow(unsafe_code, reason = "borrows the descriptors that operations hold: crates/UNSAFE.md")]
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
 use std::mem::MaybeUninit;
 use std::num::NonZeroU64;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, OwnedFd};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
@@ -16,9 +16,10 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 use rustix::thread::CpuSet;
 
+use super::file::FileInner;
 use super::io_threads::IoThreads;
 use super::remote_wake::RemoteWakeQueue;
-use super::request::{Completion, FileIoRequest, FileOperation, WaitLimit};
+use super::request::{Completion, FileIoRequest, WaitLimit};
 
 /// Up to this many readiness waits are passed to `ppoll` instead of being added to the epoll set.
 /// The embedding application typically waits for one epoll set of its own. Nesting that set in ours
@@ -36,8 +37,8 @@ pub(super) struct Epoll {
     remote_wakes: Arc<RemoteWakeQueue>,
     io_thread_cpus: CpuSet,
     pool_threads_max: usize,
-    op_keys_and_fds_in_ppoll: [Option<(u64, BorrowedFd<'static>)>; PPOLL_READINESS_WAITS_MAX],
-    fds_in_epoll_by_op_key: HashMap<u64, BorrowedFd<'static>>,
+    op_keys_and_fds_in_ppoll: [Option<(u64, Rc<FileInner>)>; PPOLL_READINESS_WAITS_MAX],
+    fds_in_epoll_by_op_key: HashMap<u64, Rc<FileInner>>,
     /// Completed readiness waits that the event loop has not taken yet.
     completed_readiness_waits: VecDeque<Completion>,
 }
@@ -66,19 +67,15 @@ impl Epoll {
             remote_wakes: Arc::clone(remote),
             io_thread_cpus: cpus,
             pool_threads_max,
-            op_keys_and_fds_in_ppoll: [None; PPOLL_READINESS_WAITS_MAX],
+            op_keys_and_fds_in_ppoll: Default::default(),
             fds_in_epoll_by_op_key: HashMap::new(),
             completed_readiness_waits: VecDeque::new(),
         })
     }
 
     /// Hands a file operation to the I/O threads of its device.
-    ///
-    /// # Safety
-    ///
-    /// The same contract as for [`IoThreads::push`].
-    pub(super) unsafe fn push(&mut self, request: FileIoRequest, key: u64) {
-        let is_read = matches!(request.operation, FileOperation::Read(_));
+    pub(super) fn push(&mut self, request: FileIoRequest, key: u64) {
+        let (device, is_read) = request.device_and_is_read();
         let name = if is_read { "corelog-read" } else { "corelog-write" };
         let new = || {
             IoThreads::for_event_loop(
@@ -88,27 +85,16 @@ impl Epoll {
                 self.pool_threads_max,
             )
         };
-        let threads = self
-            .io_threads_by_device_and_is_read
-            .entry((request.device, is_read))
-            .or_insert_with(new);
-        // SAFETY: the caller upholds the contract of `IoThreads::push`.
-        unsafe { threads.push(request, key) };
+        let threads = self.io_threads_by_device_and_is_read.entry((device, is_read));
+        threads.or_insert_with(new).push(request, key);
     }
 
     /// Starts waiting until `fd` is readable.
-    ///
-    /// # Safety
-    ///
-    /// `fd` must stay open until [`Epoll::take_completions`] has returned `key`.
-    pub(super) unsafe fn push_readiness_wait(&mut self, fd: RawFd, key: u64) {
-        // SAFETY: the caller keeps `fd` open until `take_completions` has returned `key`, and
-        // `complete_readiness_wait` discards this borrow before `take_completions` can return it.
-        let fd = unsafe { BorrowedFd::borrow_raw(fd) };
+    pub(super) fn push_readiness_wait(&mut self, fd: Rc<FileInner>, key: u64) {
         if let Some(free) = self.op_keys_and_fds_in_ppoll.iter_mut().find(|slot| slot.is_none()) {
             *free = Some((key, fd));
         } else if let Err(error) =
-            epoll::add(&self.epoll_fd, fd, EventData::new_u64(key), EventFlags::IN)
+            epoll::add(&self.epoll_fd, &fd, EventData::new_u64(key), EventFlags::IN)
         {
             // epoll rejects some descriptors, such as regular files, which are always readable.
             self.completed_readiness_waits
@@ -120,8 +106,10 @@ impl Epoll {
 
     /// Completes a wait, unless it has completed already.
     fn complete_readiness_wait(&mut self, key: u64, result: i32) {
-        if let Some(slot) =
-            self.op_keys_and_fds_in_ppoll.iter_mut().find(|slot| slot.is_some_and(|it| it.0 == key))
+        if let Some(slot) = self
+            .op_keys_and_fds_in_ppoll
+            .iter_mut()
+            .find(|slot| slot.as_ref().is_some_and(|it| it.0 == key))
         {
             *slot = None;
         } else if let Some(fd) = self.fds_in_epoll_by_op_key.remove(&key) {
@@ -178,17 +166,18 @@ impl Epoll {
     }
 
     fn poll_fd_readiness(&mut self, timeout: Option<&Timespec>) -> Result<(), Errno> {
-        let ppoll_waits = self.op_keys_and_fds_in_ppoll;
+        let mut keys = [None; PPOLL_READINESS_WAITS_MAX];
         let mut fds = [self.epoll_fd.as_fd(); PPOLL_READINESS_WAITS_MAX + 1];
         let mut len = 1;
-        for (_, fd) in ppoll_waits.iter().flatten() {
-            fds[len] = *fd;
+        for (key, fd) in self.op_keys_and_fds_in_ppoll.iter().flatten() {
+            keys[len - 1] = Some(*key);
+            fds[len] = fd.as_fd();
             len += 1;
         }
         let mut fds = fds.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
         rustix::event::poll(&mut fds[..len], timeout)?;
         let [is_set_ready, are_ready @ ..] = fds.map(|fd| !fd.revents().is_empty());
-        for ((key, _), is_ready) in ppoll_waits.into_iter().flatten().zip(are_ready) {
+        for (key, is_ready) in keys.into_iter().flatten().zip(are_ready) {
             if is_ready {
                 self.complete_readiness_wait(key, 0);
             }

@@ -2,7 +2,6 @@
 //!
 //! The threads see only descriptors and addresses. Files and buffers stay with the shard, whose memory
 //! budgets also bound the queue.
-#![allow(unsafe_code, reason = "performs requests that name memory: crates/UNSAFE.md")]
 
 use std::collections::VecDeque;
 use std::io;
@@ -52,8 +51,9 @@ struct PoolState {
     waker: Option<Waker>,
     thread_count: usize,
     idle_threads: usize,
-    /// The most threads that were needed at once, in this period and the previous one.
-    current_and_previous_peak_threads: [usize; 2],
+    /// The most threads that were needed at once in this period.
+    peak_threads: usize,
+    previous_peak_threads: usize,
     peak_period_start: Option<Instant>,
     is_closed: bool,
 }
@@ -91,17 +91,11 @@ impl IoThreads {
 
     /// Queues `request`. If no thread can be spawned at all, performs it on the calling thread
     /// instead.
-    ///
-    /// # Safety
-    ///
-    /// The contract of [`FileIoRequest::perform_blocking`] must hold until the completion with
-    /// `key` has been taken.
-    pub(crate) unsafe fn push(&mut self, request: FileIoRequest, key: u64) {
+    pub(crate) fn push(&mut self, request: FileIoRequest, key: u64) {
         self.in_flight += 1;
         let mut state = self.shared.state();
         let needed = (self.in_flight - state.completions.len()).min(self.threads_max);
-        state.current_and_previous_peak_threads[0] =
-            state.current_and_previous_peak_threads[0].max(needed);
+        state.peak_threads = state.peak_threads.max(needed);
         if state.thread_count < needed
             && self.last_spawn_failure.is_none_or(|at| at.elapsed() >= SPAWN_RETRY_DELAY)
         {
@@ -115,9 +109,7 @@ impl IoThreads {
             }
         }
         if state.thread_count == 0 {
-            // SAFETY: the caller upholds the contract of `perform_blocking` until the completion
-            // has been taken.
-            let result = unsafe { request.perform_blocking() };
+            let result = request.perform_blocking();
             return self.shared.complete(&mut state, Completion { op_key: key, result });
         }
         state.queued_requests_with_keys.push_back((request, key));
@@ -199,10 +191,8 @@ impl PoolShared {
         // On failure the thread shares the shard's CPU, which is slower but correct.
         let _ = rustix::thread::sched_setaffinity(None, &self.cpus);
         while let Some((request, key)) = self.wait_for_next_request_with_key() {
-            // SAFETY: the caller of `push` upholds the contract of `perform_blocking` until the
-            // completion has been taken, and the completion is published only after this call
-            // returns.
-            let result = unsafe { request.perform_blocking() };
+            // The completion releases the request's memory, so it must follow the call.
+            let result = request.perform_blocking();
             let mut state = self.state();
             self.complete(&mut state, Completion { op_key: key, result });
             let waker = state.waker.take();
@@ -217,13 +207,11 @@ impl PoolShared {
         let mut state = self.state();
         while state.queued_requests_with_keys.is_empty() {
             if state.peak_period_start.is_none_or(|began| began.elapsed() >= IDLE_THREAD_TIMEOUT) {
-                (state.peak_period_start, state.current_and_previous_peak_threads) =
-                    (Some(Instant::now()), [0, state.current_and_previous_peak_threads[0]]);
+                state.peak_period_start = Some(Instant::now());
+                state.previous_peak_threads = std::mem::take(&mut state.peak_threads);
             }
             if state.is_closed
-                || state.thread_count
-                    > state.current_and_previous_peak_threads[0]
-                        .max(state.current_and_previous_peak_threads[1])
+                || state.thread_count > state.peak_threads.max(state.previous_peak_threads)
             {
                 state.thread_count -= 1;
                 return None;

@@ -42,6 +42,6 @@ pub(super) use executor::{Executor, Options};
 pub(super) use file::File;
 pub(super) use io_threads::IoThreads;
 pub(super) use readable::wait_until_readable;
-pub(super) use request::FileIoRequest;
+pub(super) use request::{FileIoRequest, FileOperation, ReadWriteArgs};
 pub(super) use tasks::{spawn, with_cross_thread_wake_priority};
 pub(super) use timers::sleep;

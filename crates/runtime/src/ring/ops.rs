@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::io;
 use std::mem;
-use std::os::fd::RawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -15,17 +15,104 @@ use super::buffer::Buffer;
 use super::file::FileInner;
 use super::local_state::LocalExecutorState;
 use super::queues::IoBackend;
-use super::request::{Completion, FileIoRequest};
+use super::request::{Completion, FileIoRequest, FileOperation, ReadWriteArgs, WaitLimit};
 use super::tasks::ignore_panic;
+use crate::fs::file_system::FileSystemKind;
+
+/// A transfer of at least this many bytes is submitted at once with its own system call, so that
+/// the device works while the shard copies or verifies the next one.
+const IMMEDIATE_SUBMIT_MIN_BYTES: usize = 256 << 10;
+
+/// A file operation that owns its memory, which does not move when the operation is moved.
+pub(super) enum OwnedOperation {
+    /// Reads `len` bytes into the start of `buffer`.
+    Read {
+        buffer: Buffer,
+        len: usize,
+        at: u64,
+    },
+    /// Writes `bytes[from..]`.
+    Write {
+        bytes: Rc<Buffer>,
+        from: usize,
+        at: u64,
+        with_dsync: bool,
+    },
+    Fdatasync,
+}
+
+impl OwnedOperation {
+    /// Describes the operation by address. Panics unless its range is within its buffer.
+    fn to_raw(&self) -> FileOperation {
+        let args = |buffer: &Buffer, from, len, at| {
+            let memory = buffer.memory();
+            let start = memory.pointer().wrapping_add(from);
+            ReadWriteArgs::new(start, len, at, memory.registered_buffer_index())
+        };
+        match *self {
+            OwnedOperation::Read { ref buffer, len, at } => {
+                assert!(len <= buffer.len(), "a read of {len} bytes to {buffer:?}");
+                FileOperation::Read(args(buffer, 0, len, at))
+            }
+            OwnedOperation::Write { ref bytes, from, at, with_dsync } => {
+                assert!(from < bytes.len(), "a write from {from} of {bytes:?}");
+                FileOperation::Write(args(bytes, from, bytes.len() - from, at), with_dsync)
+            }
+            OwnedOperation::Fdatasync => FileOperation::Fdatasync,
+        }
+    }
+
+    fn buffer_len(&self) -> usize {
+        match self {
+            OwnedOperation::Read { buffer, .. } => buffer.len(),
+            OwnedOperation::Write { bytes, .. } => bytes.len(),
+            OwnedOperation::Fdatasync => 0,
+        }
+    }
+}
+
+/// Submits `operation` on `file`, and returns it with its result.
+pub(super) async fn submit_and_wait(
+    file: &Rc<FileInner>,
+    operation: OwnedOperation,
+) -> (io::Result<usize>, OwnedOperation) {
+    let raw = operation.to_raw();
+    // SAFETY: `raw` refers only to the memory of `operation`. A read owns that memory, and that of a
+    // write is shared, so it is immutable. `OpFuture::start` holds the operation and the file until
+    // the completion, and `resources` holds them during the blocking call.
+    let request = || unsafe { FileIoRequest::new(file.as_fd(), file.device, raw) };
+    let is_large = operation.buffer_len() >= IMMEDIATE_SUBMIT_MIN_BYTES;
+    let op = match OpFuture::start(file, Some(operation), |queues, key| queues.push(request(), key))
+    {
+        Ok(op) => op,
+        Err((error, resources)) => return (Err(error), resources.into_operation()),
+    };
+    if is_large && let Some(IoBackend::Uring(ring)) = &mut *file.local.io_backend.borrow_mut() {
+        // The event loop's next call to `submit_and_wait` reports any failure.
+        let _ = ring.submit_and_wait(WaitLimit::NonBlocking);
+    }
+    let (mut result, resources) = op.await;
+    if result == -libc::ECANCELED && FileSystemKind::of_file(file).never_reports_cancellation() {
+        // Requests are not linked, and are not cancelled while a task awaits them. So io_uring could
+        // not start a worker, and the request has not run. In particular, a sync has consumed no
+        // error. Without a thread to spare, the shard performs it.
+        result = request().perform_blocking();
+    }
+    let count = usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result));
+    (count, resources.into_operation())
+}
 
 /// The resources that an operation keeps alive, because the kernel may use them until it completes.
 pub(super) struct OpResources {
-    /// The destination of a read.
-    pub(super) read_destination: Option<Buffer>,
-    /// The source of a write.
-    pub(super) write_source: Option<Rc<Buffer>>,
-    #[expect(dead_code, reason = "kept, not used")]
-    pub(super) file: Rc<FileInner>,
+    /// `None` for a readiness wait.
+    operation: Option<OwnedOperation>,
+    _file: Rc<FileInner>,
+}
+
+impl OpResources {
+    fn into_operation(self) -> OwnedOperation {
+        self.operation.expect("a file operation keeps its resources")
+    }
 }
 
 /// The operations of one executor, indexed by the key that their completions carry.
@@ -119,37 +206,23 @@ impl OpTable {
 
 /// A future for a queued or submitted operation, which resolves to the kernel's result. Dropping it
 /// early loses the result, but does not cancel the operation or free its resources.
-pub(super) struct OpFuture {
+struct OpFuture {
     local: Rc<LocalExecutorState>,
     /// `None` once the result has been returned.
     slot_key: Option<usize>,
 }
 
 impl OpFuture {
-    /// Queues `request`.
-    ///
-    /// # Safety
-    ///
-    /// The request must refer only to the memory and the file that `resources` holds. That memory
-    /// must not move when `resources` is moved.
-    pub(super) unsafe fn start(
-        local: &Rc<LocalExecutorState>,
-        request: FileIoRequest,
-        resources: OpResources,
-    ) -> Result<OpFuture, (io::Error, OpResources)> {
-        // SAFETY: `start_with` keeps the memory and the file that the request refers to alive until
-        // it completes.
-        OpFuture::start_with(local, resources, |queues, key| unsafe { queues.push(request, key) })
-    }
-
-    /// Calls `push` to queue an operation, and holds `resources` until [`OpTable::complete`]
-    /// receives its completion. If no completion arrives, the resources are leaked along with the
-    /// queues.
-    fn start_with(
-        local: &Rc<LocalExecutorState>,
-        resources: OpResources,
+    /// Calls `push` to queue an operation, and holds `file` and `operation` until
+    /// [`OpTable::complete`] receives its completion. If no completion arrives, they are leaked along
+    /// with the queues.
+    fn start(
+        file: &Rc<FileInner>,
+        operation: Option<OwnedOperation>,
         push: impl FnOnce(&mut IoBackend, u64),
     ) -> Result<OpFuture, (io::Error, OpResources)> {
+        let local = &file.local;
+        let resources = OpResources { operation, _file: Rc::clone(file) };
         let mut queues = local.io_backend.borrow_mut();
         let Some(queues) = &mut *queues else {
             return Err((io::Error::other("the executor has ended"), resources));
@@ -188,22 +261,16 @@ pub(super) struct ReadinessWait {
 }
 
 impl ReadinessWait {
-    /// Starts waiting until `fd` is readable.
-    ///
-    /// # Safety
-    ///
-    /// `fd` must be the descriptor of the file that `resources` holds.
-    pub(super) unsafe fn start(
-        local: &Rc<LocalExecutorState>,
-        fd: RawFd,
-        resources: OpResources,
-    ) -> Result<ReadinessWait, (io::Error, OpResources)> {
-        // SAFETY: `start_with` holds `resources`, which keep the descriptor open until the wait
-        // completes.
-        let op = OpFuture::start_with(local, resources, |queues, key| unsafe {
-            queues.push_readiness_wait(fd, key)
-        })?;
-        Ok(ReadinessWait { op })
+    /// Starts waiting until `file` is readable.
+    pub(super) fn start(file: &Rc<FileInner>) -> io::Result<ReadinessWait> {
+        let op = OpFuture::start(file, None, |queues, key| match queues {
+            // SAFETY: `OpFuture::start` keeps the file open until the wait completes.
+            IoBackend::Uring(ring) => unsafe {
+                ring.push_readiness_wait(file.as_fd().as_raw_fd(), key)
+            },
+            IoBackend::Epoll(epoll) => epoll.push_readiness_wait(Rc::clone(file), key),
+        });
+        Ok(ReadinessWait { op: op.map_err(|(error, _)| error)? })
     }
 }
 

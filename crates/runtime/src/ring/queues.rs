@@ -1,8 +1,6 @@
 //! The executor's interface to the kernel: io_uring, or epoll and I/O threads.
-#![allow(unsafe_code, reason = "forwards requests that name memory: crates/UNSAFE.md")]
 
 use std::io;
-use std::os::fd::RawFd;
 
 use super::epoll::Epoll;
 use super::request::{Completion, FileIoRequest, WaitLimit};
@@ -32,28 +30,9 @@ impl IoBackend {
         }
     }
 
-    /// # Safety
-    ///
-    /// The same contract as for [`Uring::push`].
     #[inline]
-    pub(super) unsafe fn push(&mut self, request: FileIoRequest, key: u64) {
-        // SAFETY: the caller keeps the request's memory and file valid until its completion is
-        // taken, as both backends require.
-        unsafe {
-            match self {
-                IoBackend::Uring(ring) => ring.push(request.to_submission_entry(), key),
-                IoBackend::Epoll(epoll) => epoll.push(request, key),
-            }
-        }
-    }
-
-    /// # Safety
-    ///
-    /// The same contract as for [`Uring::push`].
-    pub(super) unsafe fn push_readiness_wait(&mut self, fd: RawFd, key: u64) {
-        // SAFETY: the caller keeps `fd` open until its completion is taken, as both backends
-        // require.
-        unsafe { either!(self, it => it.push_readiness_wait(fd, key)) }
+    pub(super) fn push(&mut self, request: FileIoRequest, key: u64) {
+        either!(self, it => it.push(request, key));
     }
 
     pub(super) fn outstanding_ops(&self) -> usize {

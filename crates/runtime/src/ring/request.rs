@@ -2,21 +2,22 @@
 #![allow(unsafe_code, reason = "requests name memory and descriptors: crates/UNSAFE.md")]
 
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, IntoRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
 use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{opcode, squeue};
 
+/// An operation whose file and memory stay valid until it has completed. Its creator guarantees that,
+/// so the code that queues and performs it is safe. It cannot be copied, and is performed only once.
 pub(crate) struct FileIoRequest {
-    pub(super) fd: RawFd,
-    /// Selects the pool of I/O threads on the epoll runtime.
-    pub(super) device: u64,
-    pub(super) operation: FileOperation,
+    fd: RawFd,
+    device: u64,
+    operation: FileOperation,
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum FileOperation {
+pub(crate) enum FileOperation {
     Read(ReadWriteArgs),
     /// A write, with `RWF_DSYNC` if the flag is true.
     Write(ReadWriteArgs, bool),
@@ -24,67 +25,57 @@ pub(super) enum FileOperation {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct ReadWriteArgs {
-    pub(super) buffer_ptr: *mut u8,
-    pub(super) len: u32,
-    pub(super) file_position: u64,
+pub(crate) struct ReadWriteArgs {
+    memory: *mut u8,
+    len: u32,
+    /// The position in the file.
+    at: u64,
     /// The memory's index in the ring's table, if it is registered.
-    pub(super) registered_buffer_index: Option<u16>,
+    fixed_index: Option<u16>,
 }
 
-// SAFETY: on another thread the pointer is dereferenced only by `perform_blocking`, whose caller
-// guarantees access to the memory.
+impl ReadWriteArgs {
+    /// Caps `len`, because the kernel transfers less than 2 GiB at a time. The caller sees a short
+    /// transfer, and issues another request for the rest.
+    pub(crate) fn new(memory: *mut u8, len: usize, at: u64, fixed_index: Option<u16>) -> Self {
+        ReadWriteArgs { memory, len: len.min(1 << 30) as u32, at, fixed_index }
+    }
+}
+
+// SAFETY: the contract of `new` allows any thread to access the memory.
 unsafe impl Send for FileIoRequest {}
 
-/// Caps the length of one read or write, because the kernel transfers less than 2 GiB at a time.
-/// The caller sees a short transfer, and issues another request for the rest.
-pub(super) fn capped_transfer_len(len: usize) -> u32 {
-    len.min(1 << 30) as u32
-}
-
 impl FileIoRequest {
-    /// Creates a request that writes from unregistered memory.
-    pub(crate) fn write(
-        fd: BorrowedFd<'_>,
-        bytes: &[u8],
-        at: u64,
-        with_dsync: bool,
-    ) -> FileIoRequest {
-        let transfer = ReadWriteArgs {
-            buffer_ptr: bytes.as_ptr().cast_mut(),
-            len: capped_transfer_len(bytes.len()),
-            file_position: at,
-            registered_buffer_index: None,
-        };
-        FileIoRequest {
-            fd: fd.as_raw_fd(),
-            device: 0,
-            operation: FileOperation::Write(transfer, with_dsync),
-        }
+    /// Creates a request for `fd`, which is on `device`.
+    ///
+    /// # Safety
+    ///
+    /// Until [`FileIoRequest::perform_blocking`] has returned, or the completion has been taken from
+    /// the queue that received the request, `fd` must stay open and the memory must stay valid. If
+    /// that never happens, they must stay so for ever. Nothing else may modify the memory meanwhile.
+    /// If the request is a read, nothing else may read the memory either.
+    pub(crate) unsafe fn new(fd: BorrowedFd<'_>, device: u64, operation: FileOperation) -> Self {
+        FileIoRequest { fd: fd.as_raw_fd(), device, operation }
+    }
+
+    /// The device, and whether this is a read. They select the I/O threads on the epoll runtime.
+    pub(super) fn device_and_is_read(&self) -> (u64, bool) {
+        (self.device, matches!(self.operation, FileOperation::Read(_)))
     }
 
     #[inline]
     pub(super) fn to_submission_entry(&self) -> squeue::Entry {
         let fd = Fd(self.fd);
         match self.operation {
-            FileOperation::Read(ReadWriteArgs {
-                buffer_ptr: memory,
-                len,
-                file_position: at,
-                registered_buffer_index: fixed_index,
-            }) => match fixed_index {
-                Some(index) => opcode::ReadFixed::new(fd, memory, len, index).offset(at).build(),
-                None => opcode::Read::new(fd, memory, len).offset(at).build(),
-            },
-            FileOperation::Write(
-                ReadWriteArgs {
-                    buffer_ptr: memory,
-                    len,
-                    file_position: at,
-                    registered_buffer_index: fixed_index,
-                },
-                with_dsync,
-            ) => {
+            FileOperation::Read(ReadWriteArgs { memory, len, at, fixed_index }) => {
+                match fixed_index {
+                    Some(index) => {
+                        opcode::ReadFixed::new(fd, memory, len, index).offset(at).build()
+                    }
+                    None => opcode::Read::new(fd, memory, len).offset(at).build(),
+                }
+            }
+            FileOperation::Write(ReadWriteArgs { memory, len, at, fixed_index }, with_dsync) => {
                 let sync = if with_dsync { libc::RWF_DSYNC } else { 0 };
                 match fixed_index {
                     Some(index) => opcode::WriteFixed::new(fd, memory, len, index)
@@ -99,45 +90,29 @@ impl FileIoRequest {
     }
 
     /// Performs the operation as a blocking call, and returns a value like [`Completion::result`].
-    ///
-    /// # Safety
-    ///
-    /// The descriptor must be open and the memory must be valid. Nothing else may modify the memory
-    /// during the call. If the request is a read, nothing else may read the memory either.
-    pub(super) unsafe fn perform_blocking(&self) -> i32 {
-        // SAFETY: the caller guarantees that the descriptor is open, and that the memory is valid
-        // and free of conflicting accesses.
+    pub(super) fn perform_blocking(self) -> i32 {
+        // SAFETY: by the contract of `new`, the descriptor is open, and the memory is valid and free
+        // of conflicting accesses.
         let result = unsafe {
             match self.operation {
-                FileOperation::Read(ReadWriteArgs {
-                    buffer_ptr: memory,
-                    len,
-                    file_position: at,
-                    ..
-                }) => libc::pread(self.fd, memory.cast(), len as usize, at.cast_signed()),
-                FileOperation::Write(
-                    ReadWriteArgs { buffer_ptr: memory, len, file_position: at, .. },
-                    true,
-                ) => {
+                FileOperation::Read(ReadWriteArgs { memory, len, at, .. }) => {
+                    libc::pread(self.fd, memory.cast(), len as usize, at.cast_signed())
+                }
+                FileOperation::Write(ReadWriteArgs { memory, len, at, .. }, true) => {
+                    let at = at.cast_signed();
                     let piece = libc::iovec { iov_base: memory.cast(), iov_len: len as usize };
-                    match libc::pwritev2(self.fd, &piece, 1, at.cast_signed(), libc::RWF_DSYNC) {
+                    match libc::pwritev2(self.fd, &piece, 1, at, libc::RWF_DSYNC) {
                         // Some emulators and sandboxes lack `pwritev2`.
                         ..0 if matches!(errno(), libc::ENOSYS | libc::EOPNOTSUPP | libc::EPERM) => {
-                            let count = libc::pwrite(
-                                self.fd,
-                                memory.cast(),
-                                len as usize,
-                                at.cast_signed(),
-                            );
+                            let count = libc::pwrite(self.fd, memory.cast(), len as usize, at);
                             if count > 0 && libc::fdatasync(self.fd) < 0 { -1 } else { count }
                         }
                         count => count,
                     }
                 }
-                FileOperation::Write(
-                    ReadWriteArgs { buffer_ptr: memory, len, file_position: at, .. },
-                    false,
-                ) => libc::pwrite(self.fd, memory.cast(), len as usize, at.cast_signed()),
+                FileOperation::Write(ReadWriteArgs { memory, len, at, .. }, false) => {
+                    libc::pwrite(self.fd, memory.cast(), len as usize, at.cast_signed())
+                }
                 FileOperation::Fdatasync => libc::fdatasync(self.fd) as isize,
             }
         };
@@ -145,6 +120,15 @@ impl FileIoRequest {
             ..0 => -errno(),
             count => count as i32,
         }
+    }
+}
+
+/// Closes `fd` and returns the error, which dropping it would discard.
+pub(super) fn close(fd: OwnedFd) -> io::Result<()> {
+    // SAFETY: the descriptor is open, and its ownership ends here.
+    match unsafe { libc::close(fd.into_raw_fd()) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
     }
 }
 

@@ -9,7 +9,7 @@ use std::ptr;
 use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 
-use super::request::{Completion, WaitLimit};
+use super::request::{Completion, FileIoRequest, WaitLimit};
 use crate::memory::memlock::retry_until_refunded;
 
 /// The bit in `user_data` that marks a readiness wait. Such a wait may never complete, so it does
@@ -84,14 +84,9 @@ impl Uring {
     }
 
     /// Queues an operation whose completion will carry `key`.
-    ///
-    /// # Safety
-    ///
-    /// The memory and the file that the entry refers to must stay valid and unchanged until
-    /// [`Uring::take_completions`] has returned the completion with `key`. If that never happens,
-    /// they must stay so for ever.
-    pub(super) unsafe fn push(&mut self, entry: squeue::Entry, key: u64) {
-        self.enqueue(entry.user_data(key));
+    #[inline]
+    pub(super) fn push(&mut self, request: FileIoRequest, key: u64) {
+        self.enqueue(request.to_submission_entry().user_data(key));
     }
 
     /// Queues a wait for `fd` to become readable. Such waits may never complete, so they do not
@@ -99,7 +94,7 @@ impl Uring {
     ///
     /// # Safety
     ///
-    /// The same contract as for [`Uring::push`].
+    /// `fd` must stay open until [`Uring::take_completions`] has returned the completion with `key`.
     pub(super) unsafe fn push_readiness_wait(&mut self, fd: RawFd, key: u64) {
         let entry = opcode::PollAdd::new(Fd(fd), libc::POLLIN as u32).build();
         self.enqueue(entry.user_data(key | READINESS_WAIT_KEY_BIT));
@@ -126,8 +121,8 @@ impl Uring {
 
     /// Pushes an entry onto the submission queue. The caller has checked that there is capacity.
     fn push_to_submission_queue(&mut self, entry: &squeue::Entry) {
-        // SAFETY: by the contract of `push`, the entry's memory and file stay valid until its
-        // completion has been taken.
+        // SAFETY: by the contracts of `FileIoRequest::new` and `push_readiness_wait`, the entry's memory
+        // and file stay valid until its completion has been taken.
         if unsafe { self.ring.submission().push(entry) }.is_ok() {
             self.in_flight += 1;
             self.readiness_waits_in_flight += usize::from(is_readiness_wait(entry.get_user_data()));
@@ -207,8 +202,8 @@ impl Uring {
         let entered = match wait {
             WaitLimit::NonBlocking => {
                 let flags = if needs_enter { EnterFlags::GETEVENTS } else { EnterFlags::empty() };
-                // SAFETY: no argument pointer is passed, and the queued entries are valid by the
-                // contract of `push`.
+                // SAFETY: no argument pointer is passed, and the queued entries are valid: see
+                // `push_to_submission_queue`.
                 unsafe { submitter.enter::<libc::sigset_t>(queued as u32, 0, flags.bits(), None) }
             }
             WaitLimit::Forever => submitter.submit_and_wait(1),
