@@ -1,8 +1,13 @@
 //! A store's handle, and the threads that run its requests.
+//!
+//! Worker threads perform the requests. A separate supervisor thread admits them, times them and
+//! sends their results. tokio neither replaces nor reports a worker that has panicked, so a timeout
+//! that depended on the workers would never fire. If the supervisor itself panics, it drops its
+//! runtime, which fails all present and future requests.
 
 use std::fmt;
 use std::ops::Range;
-use std::pin::{Pin, pin};
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -12,6 +17,7 @@ use bytes::Bytes;
 use corelog_io::store::{
     ObjectStore, Request, StoreError, StoreErrorKind, Upload, Version, WHOLE_OBJECT_BYTES_MAX,
 };
+use object_store::Error;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Semaphore;
 use tokio::time::error::Elapsed;
@@ -59,21 +65,21 @@ pub(crate) enum RequestKindAndBytes {
 }
 
 impl RequestKindAndBytes {
-    fn timeout(&self) -> Duration {
+    /// The time that the request may take in addition to the base timeout.
+    fn transfer_time(&self) -> Duration {
         let bytes = match *self {
             RequestKindAndBytes::ReadForPoll(bytes) | RequestKindAndBytes::Other(bytes) => bytes,
             RequestKindAndBytes::Upload(bytes) => bytes as u64,
             RequestKindAndBytes::Listing(_) => UNKNOWN_TRANSFER_BYTES_ESTIMATE,
         };
-        BASE_REQUEST_TIMEOUT
-            + Duration::from_secs(bytes.min(WHOLE_OBJECT_BYTES_MAX) / TRANSFER_BYTES_PER_SECOND_MIN)
+        Duration::from_secs(bytes.min(WHOLE_OBJECT_BYTES_MAX) / TRANSFER_BYTES_PER_SECOND_MIN)
     }
 
     /// Waits for `work`. `limit` applies to the whole request, or to each page of a listing.
-    async fn run_within<F: Future>(
+    async fn run_within<F: Future + Unpin>(
         &self,
         limit: Duration,
-        mut work: Pin<&mut F>,
+        mut work: F,
     ) -> Result<F::Output, Elapsed> {
         loop {
             match (timeout(limit, &mut work).await, self) {
@@ -91,13 +97,65 @@ pub struct Store {
 }
 
 struct StoreInner {
-    backend: Arc<Backend>,
-    runtime: Handle,
-    read_permits: Arc<Semaphore>,
-    write_permits: Arc<Semaphore>,
-    upload_window: Arc<UploadCongestionWindow>,
-    /// Dropping this sender stops the runtime's threads.
+    supervisor: Arc<Supervisor>,
+    supervisor_runtime: Handle,
+    /// Dropping this sender stops the store's threads.
     _stop_runtime_on_drop: tokio::sync::oneshot::Sender<()>,
+}
+
+/// The state that the supervision of all requests shares.
+struct Supervisor {
+    backend: Arc<Backend>,
+    workers: Handle,
+    read_permits: Semaphore,
+    write_permits: Semaphore,
+    upload_window: UploadCongestionWindow,
+    base_timeout: Duration,
+}
+
+impl Supervisor {
+    /// Runs `work` on a worker once the limits allow it, and calls `reply` in bounded time.
+    async fn run<T: Send + 'static>(
+        &self,
+        transfer: RequestKindAndBytes,
+        work: impl Future<Output = Result<T, Error>> + Send + 'static,
+        reply: impl FnOnce(Result<T, Error>),
+    ) {
+        let timeout_error = || Err(generic_error("timed out"));
+        let slot = match transfer {
+            RequestKindAndBytes::Upload(bytes @ UPLOAD_THROTTLING_THRESHOLD_BYTES..) => {
+                let Some(slot) = self.upload_window.reserve(bytes, QUEUE_TIMEOUT).await else {
+                    return reply(timeout_error());
+                };
+                Some(slot)
+            }
+            _ => None,
+        };
+        let permits = match transfer {
+            RequestKindAndBytes::ReadForPoll(_) => &self.read_permits,
+            _ => &self.write_permits,
+        };
+        let Ok(_permit) = timeout(QUEUE_TIMEOUT, permits.acquire()).await else {
+            return reply(timeout_error());
+        };
+        let mut work = self.workers.spawn(work);
+        let limit = self.base_timeout + transfer.transfer_time();
+        let outcome = transfer.run_within(limit, &mut work).await;
+        if let Some(slot) = slot {
+            slot.finish_and_resize_window(matches!(outcome, Ok(Ok(Ok(_)))));
+        }
+        if let Ok(joined) = outcome {
+            return reply(joined.map_err(generic_error).flatten());
+        }
+        reply(timeout_error());
+        // A write to a local directory cannot be cancelled, and aborting `work` would release its
+        // file lock while the write continues.
+        if !self.backend.is_local_directory() {
+            work.abort();
+        }
+        // Keep the permit, so that work which never ends cannot accumulate.
+        let _ = work.await;
+    }
 }
 
 impl Store {
@@ -151,27 +209,29 @@ impl Store {
             .enable_all()
             .max_blocking_threads(2 * (READS_IN_FLIGHT_MAX + WRITES_IN_FLIGHT_MAX))
             .thread_name("corelog-tier");
-        let runtime = builder.build().map_err(failed)?;
+        let workers = builder.build().map_err(failed)?;
+        let supervisor = Arc::new(Supervisor {
+            backend,
+            workers: workers.handle().clone(),
+            read_permits: Semaphore::new(READS_IN_FLIGHT_MAX),
+            write_permits: Semaphore::new(WRITES_IN_FLIGHT_MAX),
+            upload_window: UploadCongestionWindow::new(),
+            base_timeout: BASE_REQUEST_TIMEOUT,
+        });
+        let runtime = Builder::new_current_thread().enable_time().build().map_err(failed)?;
+        let supervisor_runtime = runtime.handle().clone();
         let (stop, stopped) = tokio::sync::oneshot::channel();
-        let handle = runtime.handle().clone();
         let run = move || {
-            let _ = runtime.block_on(stopped);
-            runtime.shutdown_background();
+            // The block makes a panic drop this runtime first, because dropping `workers` can block.
+            {
+                let runtime = runtime;
+                let _ = runtime.block_on(stopped);
+            }
+            workers.shutdown_background();
         };
         thread::Builder::new().name("corelog-tier".to_owned()).spawn(run).map_err(failed)?;
-        let read_permits = Semaphore::new(READS_IN_FLIGHT_MAX).into();
-        let write_permits = Semaphore::new(WRITES_IN_FLIGHT_MAX).into();
-        let window = Arc::new(UploadCongestionWindow::new());
-        Ok(Store {
-            inner: Arc::new(StoreInner {
-                backend,
-                runtime: handle,
-                read_permits,
-                write_permits,
-                upload_window: window,
-                _stop_runtime_on_drop: stop,
-            }),
-        })
+        let inner = StoreInner { supervisor, supervisor_runtime, _stop_runtime_on_drop: stop };
+        Ok(Store { inner: Arc::new(inner) })
     }
 
     /// Starts `work` on the store's threads. `verb` and `key` describe it in an error.
@@ -184,47 +244,18 @@ impl Store {
     ) -> Request<T>
     where
         T: Send + 'static,
-        F: Future<Output = Result<T, object_store::Error>> + Send,
+        F: Future<Output = Result<T, Error>> + Send,
     {
-        let StoreInner { backend, runtime, read_permits, write_permits, .. } = &*self.inner;
-        let permits = Arc::clone(if matches!(transfer, RequestKindAndBytes::ReadForPoll(_)) {
-            read_permits
-        } else {
-            write_permits
-        });
-        let window = Arc::clone(&self.inner.upload_window);
+        let supervisor = Arc::clone(&self.inner.supervisor);
         let (done, result) = oneshot::channel();
-        let backend = Arc::clone(backend);
         let key = key.to_owned();
-        runtime.spawn(async move {
-            let failed = |error| backend.store_error(verb, &key, &error);
-            let timeout_error = || Err(failed(generic_error("timed out")));
-            let slot = match transfer {
-                RequestKindAndBytes::Upload(bytes @ UPLOAD_THROTTLING_THRESHOLD_BYTES..) => {
-                    let Some(slot) = window.reserve(bytes, QUEUE_TIMEOUT).await else {
-                        return drop(done.send(timeout_error()));
-                    };
-                    Some(slot)
-                }
-                _ => None,
-            };
-            let Ok(_permit) = timeout(QUEUE_TIMEOUT, permits.acquire()).await else {
-                return drop(done.send(timeout_error()));
-            };
-            let mut work = pin!(work(Arc::clone(&backend), key.clone()));
-            let outcome = transfer.run_within(transfer.timeout(), work.as_mut()).await;
-            if let Some(slot) = slot {
-                slot.finish_and_resize_window(matches!(outcome, Ok(Ok(_))));
-            }
-            let has_timed_out = outcome.is_err();
-            let _ = done
-                .send(outcome.map_or_else(|_| timeout_error(), |outcome| outcome.map_err(failed)));
-            // A write to a local directory cannot be cancelled, and dropping `work` would release
-            // its file lock while the write continues. So wait for it even after the timeout was
-            // reported.
-            if has_timed_out && backend.is_local_directory() {
-                let _ = work.await;
-            }
+        self.inner.supervisor_runtime.spawn(async move {
+            let backend = Arc::clone(&supervisor.backend);
+            let work_key = key.clone();
+            let work = async move { work(backend, work_key).await };
+            let failed = |error| supervisor.backend.store_error(verb, &key, &error);
+            let reply = |outcome: Result<T, Error>| drop(done.send(outcome.map_err(failed)));
+            supervisor.run(transfer, work, reply).await;
         });
         let store = self.clone();
         Box::pin(async move {
@@ -248,7 +279,7 @@ fn worker_thread_count() -> usize {
 
 impl ObjectStore for Store {
     fn location(&self) -> &str {
-        &self.inner.backend.location_name
+        &self.inner.supervisor.backend.location_name
     }
 
     fn get(&self, key: &str) -> Request<(Bytes, Version)> {
@@ -328,8 +359,10 @@ impl fmt::Debug for Store {
 #[cfg(test)]
 mod tests {
     use std::future::{pending, poll_fn};
-    use std::sync::{Condvar, Mutex};
-    use std::task::Poll;
+    use std::sync::Barrier;
+    use std::task::{Context, Poll, Wake, Waker};
+
+    use corelog_testkit::wait::WAIT_TIMEOUT;
 
     use super::*;
 
@@ -344,38 +377,84 @@ mod tests {
             pages += 1;
             if pages == 10 { Poll::Ready(()) } else { Poll::Pending }
         });
-        assert!(listing.run_within(Duration::ZERO, pin!(slow)).await.is_ok());
-        assert!(listing.run_within(Duration::ZERO, pin!(pending::<()>())).await.is_err());
+        assert!(listing.run_within(Duration::ZERO, slow).await.is_ok());
+        assert!(listing.run_within(Duration::ZERO, pending::<()>()).await.is_err());
     }
 
-    #[test]
-    fn uploads_run_on_several_threads_at_once() {
+    fn directory_store() -> (tempfile::TempDir, Store) {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().to_str().unwrap()).unwrap();
-        let running = Arc::new((Mutex::new(0), Condvar::new()));
+        (directory, store)
+    }
+
+    async fn outcome_of<T>(request: Request<T>) -> Result<T, StoreError> {
+        timeout(WAIT_TIMEOUT, request).await.expect("the request ends")
+    }
+
+    async fn assert_fails_with(request: Request<()>, cause: &str) {
+        let error = outcome_of(request).await.unwrap_err();
+        assert_eq!(error.kind, StoreErrorKind::Unavailable);
+        assert!(error.message.contains(cause), "{error}");
+    }
+
+    #[tokio::test]
+    async fn uploads_run_on_several_threads_at_once() {
+        let (_directory, store) = directory_store();
+        let all_started = Arc::new(Barrier::new(worker_thread_count()));
         let start = |_| {
-            let running = Arc::clone(&running);
+            let all_started = Arc::clone(&all_started);
             // Block this thread, as hashing does, until all requests have started.
-            store.spawn_request(
-                "write",
-                "key",
-                RequestKindAndBytes::Upload(0),
-                async move |_, _| {
-                    let mut count = running.0.lock().unwrap();
-                    let changed = &running.1;
-                    *count += 1;
-                    changed.notify_all();
-                    Ok(*changed
-                        .wait_timeout_while(count, BASE_REQUEST_TIMEOUT / 3, |it| {
-                            *it < worker_thread_count()
-                        })
-                        .unwrap()
-                        .0)
-                },
-            )
+            let work = async move |_, _| Ok(all_started.wait().is_leader());
+            store.spawn_request("write", "key", RequestKindAndBytes::Upload(0), work)
         };
         for request in (0..worker_thread_count()).map(start).collect::<Vec<_>>() {
-            assert_eq!(futures_lite::future::block_on(request).unwrap(), worker_thread_count());
+            outcome_of(request).await.unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn a_request_that_panics_reports_the_panic_and_leaves_the_store_usable() {
+        let (_directory, store) = directory_store();
+        let work = async |_, _| panic!("on purpose");
+        let request = store.spawn_request("read", "key", RequestKindAndBytes::Other(0), work);
+        assert_fails_with(request, "on purpose").await;
+        outcome_of(store.delete("key")).await.unwrap();
+    }
+
+    /// A debug build of tokio aborts when a worker panics, so blocked workers stand for lost ones.
+    #[tokio::test]
+    async fn a_request_times_out_although_no_worker_runs() {
+        let (_directory, mut store) = directory_store();
+        let inner = Arc::get_mut(&mut store.inner).unwrap();
+        let supervisor = Arc::get_mut(&mut inner.supervisor).unwrap();
+        supervisor.base_timeout = Duration::from_millis(1);
+        let barrier = Arc::new(Barrier::new(worker_thread_count() + 1));
+        for barrier in std::iter::repeat_n(Arc::clone(&barrier), worker_thread_count()) {
+            supervisor.workers.spawn(async move { (barrier.wait(), barrier.wait()) });
+        }
+        barrier.wait();
+        assert_fails_with(store.delete("key"), "timed out").await;
+        barrier.wait();
+    }
+
+    #[tokio::test]
+    async fn a_panic_of_the_supervisor_fails_present_and_future_requests() {
+        struct PanickingWaker;
+        impl Wake for PanickingWaker {
+            fn wake(self: Arc<Self>) {
+                panic!("outside of any task, on purpose");
+            }
+        }
+        let (_directory, store) = directory_store();
+        let work = |_, _| pending();
+        let request = store.spawn_request("read", "key", RequestKindAndBytes::Other(0), work);
+        store.inner.supervisor_runtime.spawn(async {
+            let mut timer = Box::pin(timeout(Duration::from_millis(1), pending::<()>()));
+            let waker = Waker::from(Arc::new(PanickingWaker));
+            assert!(timer.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+            pending::<()>().await;
+        });
+        assert_fails_with(request, "interrupted").await;
+        assert_fails_with(store.delete("key"), "interrupted").await;
     }
 }
