@@ -43,10 +43,7 @@ fn deleting_a_topic_frees_a_full_tier_directory() {
         let mut fixture = Fixture::new();
         let (disk, _mounted) = small_disk::mount_tmpfs(&fixture.path(""), 8);
         fixture.store = Store::open(disk.join("cold").to_str().unwrap()).unwrap();
-        let (mut engine, mut client) = fixture.open("data");
-        create_orders_topic(&client, 1, 1 << 20);
-        append(&client, PARTITION, 0..9, 1);
-        wait_for_evicted_segments(&client, 2);
+        let (mut engine, mut client) = fixture.open_and_evict("data", 9);
         let incarnation = fixture.incarnations_in_bucket()[0];
         small_disk::fill_free_space(&disk.join("filler"));
         if restarts {
@@ -106,10 +103,7 @@ fn a_restore_onto_a_mounted_volume_survives_a_power_cut() {
 fn a_backup_that_does_not_fit_is_refused_before_it_copies() {
     let fixture = Fixture::new();
     let (disk, _mounted) = small_disk::mount_tmpfs(&fixture.path(""), 2);
-    let (_engine, client) = fixture.open("data");
-    create_orders_topic(&client, 1, 1 << 20);
-    append(&client, PARTITION, 0..13, 1);
-    wait_for_evicted_segments(&client, 3);
+    let (_engine, client) = fixture.open_and_evict("data", 13);
     let error = client.backup(&disk).wait().unwrap_err().to_string();
     assert!(error.contains("bytes are free"), "{error}");
     assert_eq!(fs::read_dir(&disk).unwrap().count(), 0);

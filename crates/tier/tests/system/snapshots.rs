@@ -4,10 +4,7 @@ use std::process::Command;
 
 use corelog_testkit::small_disk;
 
-use crate::support::{
-    Fixture, PARTITION, append, assert_messages, create_orders_topic, tier_status,
-    wait_for_catalog_upload, wait_for_evicted_segments,
-};
+use crate::support::{Fixture, PARTITION, assert_messages, tier_status, wait_for_catalog_upload};
 
 #[test]
 fn a_btrfs_snapshot_leaves_the_bucket_to_its_original() {
@@ -19,10 +16,7 @@ fn a_btrfs_snapshot_leaves_the_bucket_to_its_original() {
         assert!(done.unwrap().status.success());
     };
     subvolume(&["create", "live"]);
-    let (engine, client) = fixture.open("disk/live/data");
-    create_orders_topic(&client, 1, 1 << 20);
-    append(&client, PARTITION, 0..5, 1);
-    wait_for_evicted_segments(&client, 1);
+    let (engine, client) = fixture.open_and_evict("disk/live/data", 5);
     wait_for_catalog_upload(&client);
     engine.close_blocking().unwrap();
     subvolume(&["snapshot", "live", "snapshot"]);

@@ -8,7 +8,6 @@ mod rate_limits;
 use std::net::TcpListener;
 use std::time::Duration;
 
-use corelog::backup::BackupOptions;
 use corelog::error::{OpenError, PollError, storage};
 use corelog::tier::Tier;
 use corelog::{Ack, BatchBuilder, Message, PartitionId, Poll, TopicConfig};
@@ -24,13 +23,8 @@ use crate::support::{
 #[test]
 fn a_log_ten_times_its_local_limit_reads_back_by_offset_and_time_across_a_restart() {
     let fixture = Fixture::new();
-    let open = || {
-        open_with_client(
-            fixture
-                .builder("data")
-                .tier(fixture.tier().local_bytes(10 << 20).cache_bytes(16 << 20)),
-        )
-    };
+    let open =
+        || fixture.open_with("data", fixture.tier().local_bytes(10 << 20).cache_bytes(16 << 20));
     let (engine, client) = open();
     // Each segment is uploaded in two parts.
     create_orders_topic(&client, 1, 9 << 20);
@@ -131,16 +125,13 @@ fn journaled_batches_of_slow_partitions_are_sealed_by_age_and_uploaded() {
 #[test]
 fn the_engine_opens_serves_and_closes_with_an_unresponsive_server() {
     let fixture = Fixture::new();
-    let (engine, client) = fixture.open("data");
-    create_orders_topic(&client, 1, 1 << 20);
-    append(&client, PARTITION, 0..5, 1);
-    wait_for_evicted_segments(&client, 1);
+    let (engine, client) = fixture.open_and_evict("data", 5);
     engine.close_blocking().unwrap();
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("s3://test?endpoint=http://{}", silent.local_addr().unwrap());
     let tier = Tier::new(Store::open_with(&url, CREDENTIALS).unwrap())
         .read_timeout(Duration::from_secs(3600));
-    let (engine, client) = open_with_client(fixture.builder("data").tier(tier));
+    let (engine, client) = fixture.open_with("data", tier);
     let waiting = client.poll(PARTITION, Poll::first());
     until("waiting", || sum_tier_counter(&client, |tier| tier.waiting_polls), |polls| *polls == 1);
     append(&client, PARTITION, 5..20, 1);
@@ -153,16 +144,10 @@ fn the_engine_opens_serves_and_closes_with_an_unresponsive_server() {
 #[test]
 fn an_engine_opened_on_a_backup_reads_the_bucket_but_does_not_modify_it() {
     let fixture = Fixture::new();
-    let (_engine, client) = fixture.open("data");
-    create_orders_topic(&client, 1, 1 << 20);
-    append(&client, PARTITION, 0..10, 1);
-    wait_for_evicted_segments(&client, 2);
-    client
-        .backup_with(fixture.path("copy"), BackupOptions::default().refer_to_bucket(true))
-        .wait()
-        .unwrap();
+    let (_engine, client) = fixture.open_and_evict("data", 10);
+    fixture.back_up_referring(&client, "copy");
     let elsewhere = Fixture::new();
-    let (misdirected, copied) = open_with_client(fixture.builder("copy").tier(elsewhere.tier()));
+    let (misdirected, copied) = fixture.open_with("copy", elsewhere.tier());
     wait_for_tier_status(&copied, "refused", |it| it.errors > 0);
     misdirected.close_blocking().unwrap();
     let (_copy, copied) = fixture.open("copy");

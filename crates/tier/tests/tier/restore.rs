@@ -1,6 +1,5 @@
 //! Rebuilding a node from its bucket.
 
-use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -8,17 +7,17 @@ use corelog::consumers::ConsumerKey;
 use corelog::error::OpenError;
 use corelog::internal::format::Identifier;
 use corelog::internal::format::tier::RemoteManifest;
-use corelog::internal::store::{Request, Upload, Version};
 use corelog::internal::{RestoreError, TierError};
 use corelog::tier::{Tier, restore};
 use corelog::{Ack, Bytes, PartitionId};
 use corelog_testkit::wait::until;
-use corelog_tier::{ObjectStore, Store, StoreError, StoreErrorKind};
+use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
+use crate::procedures::fault_injection::{RequestKind, intercepted_tier, unavailable};
 use crate::support::{
     Fixture, PARTITION, append, append_until_fenced, assert_messages, create_orders_topic,
-    open_with_client, wait_for_catalog_upload, wait_for_evicted_segments, wait_for_tier_status,
+    wait_for_catalog_upload, wait_for_evicted_segments, wait_for_tier_status,
 };
 
 const IDLE_PARTITION: PartitionId = PartitionId::new(0, 0, 1);
@@ -26,8 +25,7 @@ const IDLE_PARTITION: PartitionId = PartitionId::new(0, 0, 1);
 #[test]
 fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
     let fixture = Fixture::new();
-    let (_former, old) =
-        open_with_client(fixture.builder("old").tier(fixture.tier().file("users")));
+    let (_former, old) = fixture.open_with("old", fixture.tier().file("users"));
     create_orders_topic(&old, 2, 1 << 20);
     old.catalog().create_group("shop", "orders", "billing").wait().unwrap();
     std::fs::write(fixture.path("old/users"), "alice").unwrap();
@@ -81,55 +79,15 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
     fixture.wait_for_object_count(incarnation, 10);
 }
 
-/// A store that fails every request after the given number, and panics on any read of a segment.
-#[derive(Debug)]
-struct FailingStore(Store, AtomicI64);
-
-impl FailingStore {
-    fn forward_or_fail<T: 'static>(
-        &self,
-        request: impl FnOnce(&Store) -> Request<T>,
-    ) -> Request<T> {
-        match self.1.fetch_sub(1, Ordering::Relaxed) {
-            1.. => request(&self.0),
-            _ => Box::pin(async { Err(StoreError::new(StoreErrorKind::Unavailable, "down")) }),
-        }
-    }
-}
-
-impl ObjectStore for FailingStore {
-    fn location(&self) -> &str {
-        self.0.location()
-    }
-
-    fn get(&self, key: &str) -> Request<(Bytes, Version)> {
-        assert!(!key.contains('.'), "a restore downloads {key}");
-        self.forward_or_fail(|store| store.get(key))
-    }
-
-    fn get_range(&self, key: &str, _: Range<u64>) -> Request<Bytes> {
-        panic!("a restore downloads {key}")
-    }
-
-    fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
-        self.forward_or_fail(|store| store.put(key, bytes))
-    }
-
-    fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
-        self.forward_or_fail(|store| store.put_if(key, bytes, expected))
-    }
-
-    fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
-        self.forward_or_fail(|store| store.upload(key))
-    }
-
-    fn delete(&self, key: &str) -> Request<()> {
-        self.forward_or_fail(|store| store.delete(key))
-    }
-
-    fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
-        self.forward_or_fail(|store| store.list(directory))
-    }
+/// A tier that fails every request after the given number, and panics on any read of a segment.
+fn tier_failing_after(fixture: &Fixture, requests: i64) -> Tier {
+    let left = AtomicI64::new(requests);
+    intercepted_tier(fixture, move |key, kind| {
+        let is_download =
+            kind == RequestKind::GetRange || (kind == RequestKind::Get && key.contains('.'));
+        assert!(!is_download, "a restore downloads {key}");
+        if left.fetch_sub(1, Ordering::Relaxed) > 0 { Ok(None) } else { Err(unavailable("down")) }
+    })
 }
 
 /// Returns a fixture whose bucket holds two segments of `PARTITION`, and whose engine has stopped.
@@ -148,8 +106,7 @@ fn fixture_with_bucket_of_stopped_node() -> Fixture {
 fn a_restore_that_fails_at_any_request_cannot_be_opened_but_can_be_repeated() {
     let fixture = fixture_with_bucket_of_stopped_node();
     for requests in 1.. {
-        let tier = Tier::new(FailingStore(fixture.store.clone(), requests.into()))
-            .retry_for(std::time::Duration::ZERO);
+        let tier = tier_failing_after(&fixture, requests).retry_for(std::time::Duration::ZERO);
         if restore(fixture.path("new"), &tier).is_ok() {
             assert!(requests > 10, "{requests}");
             break;

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use corelog::backup::BackupOptions;
-use corelog::internal::{Backup, Expected};
-use corelog::internal::{TierStats, TierStatus};
+use corelog::internal::{Backup, BackupReport, Expected, TierStats, TierStatus};
 use corelog::machine::Runtime;
 use corelog::tier::Tier;
 use corelog::{
@@ -57,17 +56,34 @@ impl Fixture {
     }
 
     pub(crate) fn open(&self, name: &str) -> (Engine, Client) {
-        open_with_client(self.builder(name).tier(self.tier()))
+        self.open_with(name, self.tier())
+    }
+
+    pub(crate) fn open_with(&self, name: &str, tier: Tier) -> (Engine, Client) {
+        open_with_client(self.builder(name).tier(tier))
+    }
+
+    /// Opens the new directory `name`, appends `messages` to `PARTITION`, and waits until all
+    /// segments but the last are evicted. Each has four messages.
+    pub(crate) fn open_and_evict(&self, name: &str, messages: u64) -> (Engine, Client) {
+        let (engine, client) = self.open(name);
+        create_orders_topic(&client, 1, 1 << 20);
+        append(&client, PARTITION, 0..messages, 1);
+        wait_for_evicted_segments(&client, (messages - 1) / 4);
+        (engine, client)
+    }
+
+    /// Makes the backup `name`, which leaves the evicted segments to the bucket.
+    pub(crate) fn back_up_referring(&self, client: &Client, name: &str) -> BackupReport {
+        let options = BackupOptions::default().refer_to_bucket(true);
+        client.backup_with(self.path(name), options).wait().unwrap()
     }
 
     /// Returns a fixture with a closed directory `data`, whose partition `PARTITION` has 9
     /// messages, 8 of them evicted.
     pub(crate) fn with_evicted_segments() -> Fixture {
         let fixture = Fixture::new();
-        let (engine, client) = fixture.open("data");
-        create_orders_topic(&client, 1, 1 << 20);
-        append(&client, PARTITION, 0..9, 1);
-        wait_for_evicted_segments(&client, 2);
+        let (engine, client) = fixture.open_and_evict("data", 9);
         wait_for_catalog_upload(&client);
         engine.close_blocking().unwrap();
         fixture
@@ -93,6 +109,13 @@ impl Fixture {
         let mut keys: Vec<String> = listed.into_iter().map(|(key, _)| key).collect();
         keys.sort();
         keys
+    }
+
+    /// The key of the first partition's uploaded segment that starts at `base`.
+    pub(crate) fn segment_key(&self, base: u64) -> String {
+        let keys = self.object_keys(self.incarnations_in_bucket()[0]);
+        let base = format!("/{base:020}-");
+        keys.into_iter().find(|key| key.contains(&base) && key.ends_with(".log")).unwrap()
     }
 
     #[track_caller]

@@ -12,7 +12,7 @@ use corelog::tier::{Tier, restore};
 use corelog::{PartitionId, Poll, TopicConfig};
 use corelog_tier::Store;
 
-use crate::support::{Fixture, PARTITION, open_with_client, tier_status, wait_for_catalog_upload};
+use crate::support::{Fixture, PARTITION, tier_status, wait_for_catalog_upload};
 
 fn extract_fixture(archive: &str, bucket: &str) -> (Fixture, Tier) {
     let mut fixture = Fixture::new();
@@ -35,7 +35,7 @@ fn verify_data_and_detect_unconfirmed_owner(
     tier: Tier,
     messages: u64,
 ) -> bool {
-    let (_engine, client) = open_with_client(fixture.builder(name).tier(tier));
+    let (_engine, client) = fixture.open_with(name, tier);
     let is_provisional = tier_status(&client).is_provisional;
     fs::create_dir(fixture.path(name).join("tier-confirm")).unwrap();
     wait_for_catalog_upload(&client);
@@ -101,7 +101,7 @@ fn the_origin_of_a_directory_on_btrfs_keeps_its_encoding() {
 #[test]
 fn format_7_keeps_the_start_of_a_trimmed_log_locally_and_in_the_bucket() {
     let visible_offsets = |fixture: &Fixture, name, tier| {
-        let (_engine, client) = open_with_client(fixture.builder(name).tier(tier));
+        let (_engine, client) = fixture.open_with(name, tier);
         [0, 1].map(|partition| {
             let id = PartitionId { partition, ..PARTITION };
             let records = Vec::from_iter(client.poll(id, Poll::first()).wait().unwrap());

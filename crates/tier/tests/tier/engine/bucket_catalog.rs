@@ -4,16 +4,14 @@
 use std::fs;
 
 use corelog::Bytes;
-use corelog::backup::BackupOptions;
 use corelog::internal::format::tier::RemoteCatalog;
 use corelog::tier::restore;
 use corelog_testkit::wait::until;
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
-use crate::support::back_up_from_tier;
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload,
+    Fixture, PARTITION, append, assert_messages, back_up_from_tier, wait_for_catalog_upload,
     wait_for_evicted_segments, wait_for_tier_status,
 };
 
@@ -57,10 +55,7 @@ fn neither_a_backup_nor_a_former_owner_reclaims_the_bucket() {
     let fixture = Fixture::with_evicted_segments();
     let (engine, client) = fixture.open("data");
     wait_for_catalog_upload(&client);
-    client
-        .backup_with(fixture.path("backup"), BackupOptions::default().refer_to_bucket(true))
-        .wait()
-        .unwrap();
+    fixture.back_up_referring(&client, "backup");
     engine.close_blocking().unwrap();
     let former = fixture.bucket_catalog_bytes();
     put_or_delete_bucket_catalog(&fixture, None);
@@ -81,7 +76,7 @@ fn an_already_tiered_node_writes_to_an_empty_bucket_only_after_the_operator_allo
     let fixture = Fixture::with_evicted_segments();
     let empty = Fixture::new();
     fs::remove_file(fixture.path("data/tier-owner")).unwrap();
-    let (_engine, client) = open_with_client(fixture.builder("data").tier(empty.tier()));
+    let (_engine, client) = fixture.open_with("data", empty.tier());
     append(&client, PARTITION, 9..13, 1);
     wait_for_tier_status(&client, "refused", |it| it.errors > 1);
     assert!(empty.bucket_catalog_bytes().is_none() && !empty.path("cold store").exists());
@@ -123,7 +118,7 @@ fn a_node_cannot_overwrite_the_bucket_catalog_of_another_node_with_the_same_part
     let publish = || (engine_can_upload_catalog(&other, "data"), generation(&other));
     until("a later generation", publish, |now| now.0 && now.1 > generation(&fixture));
     let before = fixture.bucket_catalog_bytes();
-    let (engine, client) = open_with_client(other.builder("data").tier(fixture.tier()));
+    let (engine, client) = other.open_with("data", fixture.tier());
     wait_for_tier_status(&client, "decided", |it| it.is_current || it.is_fenced);
     engine.close_blocking().unwrap();
     assert!(fixture.bucket_catalog_bytes() == before, "the catalog was replaced");
@@ -135,11 +130,7 @@ fn a_node_cannot_overwrite_the_bucket_catalog_of_another_node_with_the_same_part
 #[test]
 fn an_application_file_edited_offline_is_uploaded_and_the_buckets_version_saved_locally() {
     let fixture = Fixture::new();
-    let open = || {
-        open_with_client(
-            fixture.builder("data").tier(fixture.tier().checked_file("keys", |_| true)),
-        )
-    };
+    let open = || fixture.open_with("data", fixture.tier().checked_file("keys", |_| true));
     let file = fixture.path("data/keys");
     let kept = fixture.path("data/keys.replaced");
     for text in ["older", "newer"] {

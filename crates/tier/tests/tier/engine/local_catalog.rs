@@ -98,10 +98,7 @@ fn an_outdated_local_catalog_is_not_uploaded_and_can_be_rebuilt_from_the_bucket_
     let catalog = fixture.path("data/catalog.redb");
     fixture.open("data").0.close_blocking().unwrap();
     let without_topic = fs::read(&catalog).unwrap();
-    let (engine, client) = fixture.open("data");
-    create_orders_topic(&client, 1, 1 << 20);
-    append(&client, PARTITION, 0..5, 1);
-    wait_for_evicted_segments(&client, 1);
+    let (engine, client) = fixture.open_and_evict("data", 5);
     engine.close_blocking().unwrap();
     let without_group = fs::read(&catalog).unwrap();
     let (engine, client) = fixture.open("data");
@@ -199,7 +196,7 @@ fn a_deletion_made_while_no_object_store_is_configured_reaches_the_bucket_later(
     let (engine, client) = open_with_client(fixture.builder("data"));
     client.catalog().delete_stream("shop").wait().unwrap();
     engine.close_blocking().unwrap();
-    let (engine, client) = open_with_client(fixture.builder("data").tier(elsewhere.tier()));
+    let (engine, client) = fixture.open_with("data", elsewhere.tier());
     wait_for_tier_status(&client, "refused", |it| it.errors > 1);
     engine.close_blocking().unwrap();
     let (_engine, client) = fixture.open("data");

@@ -2,86 +2,45 @@
 //! need, and which losses an acceptance applies to.
 
 use std::fs;
-use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use corelog::internal::store::{ObjectStore, Request, Upload, Version};
+use corelog::internal::store::ObjectStore;
 use corelog::internal::{
     AcceptError, Decision, Loss, LossId, LossState, RepairSource, SourceError, accept_losses,
     survey_losses,
 };
 use corelog::repair::find_losses;
-use corelog::tier::Tier;
 use corelog::{Bytes, Client, Engine, PartitionId};
-use corelog_tier::Store;
+use corelog_io::task::boxed;
 use futures_lite::future::block_on;
 use tokio::sync::Semaphore;
 
+use crate::procedures::fault_injection::{RequestKind, intercepted_tier};
 use crate::support::{
     Fixture, PARTITION, append, create_orders_topic, open_with_client, wait_for_catalog_upload,
     wait_for_evicted_segments,
 };
 
-/// A store that counts range reads, and completes them only while `range_read_permits` has a
-/// permit.
-#[derive(Debug)]
-struct ReadCountingStore {
-    store: Store,
-    range_read_count: Arc<AtomicU64>,
-    range_read_permits: Arc<Semaphore>,
-}
-
-impl ObjectStore for ReadCountingStore {
-    fn location(&self) -> &str {
-        self.store.location()
-    }
-    fn get(&self, key: &str) -> Request<(Bytes, Version)> {
-        self.store.get(key)
-    }
-    fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
-        self.range_read_count.fetch_add(1, Relaxed);
-        let gate = Arc::clone(&self.range_read_permits);
-        let read = self.store.get_range(key, range);
-        Box::pin(async move {
-            drop(gate.acquire().await);
-            read.await
-        })
-    }
-    fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
-        self.store.put(key, bytes)
-    }
-    fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
-        self.store.put_if(key, bytes, expected)
-    }
-    fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
-        self.store.upload(key)
-    }
-    fn delete(&self, key: &str) -> Request<()> {
-        self.store.delete(key)
-    }
-    fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
-        self.store.list(directory)
-    }
-}
-
-/// Opens the directory with tiering paused, as an offline command does. Also returns the read
-/// counter.
+/// Opens the directory with tiering paused, as an offline command does. Also returns a counter
+/// of range reads, which complete only while `gate` has a permit.
 fn open_with_read_counter(
     fixture: &Fixture,
     gate: Arc<Semaphore>,
 ) -> (Engine, Client, Arc<AtomicU64>) {
-    let reads = Arc::default();
-    let store = ReadCountingStore {
-        store: fixture.store.clone(),
-        range_read_count: Arc::clone(&reads),
-        range_read_permits: gate,
-    };
-    let (engine, client) =
-        open_with_client(fixture.builder("data").tier(Tier::new(store)).pause_tier());
+    let reads = Arc::<AtomicU64>::default();
+    let counter = Arc::clone(&reads);
+    let tier = intercepted_tier(fixture, move |_, kind| {
+        Ok((kind == RequestKind::GetRange).then(|| {
+            counter.fetch_add(1, Relaxed);
+            let gate = Arc::clone(&gate);
+            boxed(async move { drop(gate.acquire().await) })
+        }))
+    });
+    let (engine, client) = open_with_client(fixture.builder("data").tier(tier).pause_tier());
     (engine, client, reads)
 }
 
@@ -104,7 +63,7 @@ fn loss_acceptance_decisions(losses: Vec<Loss>) -> Vec<Decision> {
 #[test]
 fn accepting_several_losses_of_a_partition_reads_no_more_than_listing_them() {
     let fixture = fixture_with_evicted_partitions(1, 16);
-    let key = &only_segment_object_key(&fixture);
+    let key = &fixture.segment_key(0);
     let mut bytes = block_on(fixture.store.get(key)).unwrap().0.to_vec();
     (0..8).for_each(|nth| bytes[(nth << 19) + 100_000] ^= 1);
     block_on(fixture.store.put(key, bytes.into())).unwrap();
@@ -117,18 +76,10 @@ fn accepting_several_losses_of_a_partition_reads_no_more_than_listing_them() {
     assert_eq!(find_losses(&client, true).unwrap(), []);
 }
 
-fn only_segment_object_key(fixture: &Fixture) -> String {
-    fixture
-        .object_keys(fixture.incarnations_in_bucket()[0])
-        .into_iter()
-        .find(|key| key.ends_with(".log"))
-        .unwrap()
-}
-
 #[test]
 fn a_loss_is_not_accepted_after_its_file_was_put_back() {
     let fixture = fixture_with_evicted_partitions(1, 4);
-    let key = only_segment_object_key(&fixture);
+    let key = fixture.segment_key(0);
     let file = format!("{:020}.log", 0);
     let sound = block_on(fixture.store.get(&key)).unwrap().0;
     block_on(fixture.store.put(&key, sound.slice(..sound.len() / 2))).unwrap();
@@ -149,7 +100,7 @@ fn a_data_loss_cannot_be_accepted_even_in_part_while_a_repair_source_is_unavaila
         }
     }
     let fixture = fixture_with_evicted_partitions(1, 4);
-    block_on(fixture.store.delete(&only_segment_object_key(&fixture))).unwrap();
+    block_on(fixture.store.delete(&fixture.segment_key(0))).unwrap();
     let (_engine, client) = fixture.open("data");
     client.log(PARTITION).set_repair_source(Some(Arc::new(UnavailableSource))).wait().unwrap();
     let chosen =

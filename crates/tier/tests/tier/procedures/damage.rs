@@ -7,20 +7,18 @@ use std::path::PathBuf;
 
 use corelog::consumers::OnGap;
 use corelog::internal::format::{gap_file_name, segment_file_name};
-use corelog::internal::hand_over;
 use corelog::tier::restore;
 use corelog::{EngineBuilder, Poll};
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
 use super::{
-    PROCEDURE_TIMEOUT, fixture_with_backup, run_with_bucket, run_without_bucket,
-    tier_with_users_file, try_take_over, upload_all, upload_and_restore,
+    fixture_with_backup, run_with_bucket, run_without_bucket, tier_with_users_file, try_take_over,
+    upload_all, upload_and_restore,
 };
-use crate::support::back_up_from_tier;
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
-    wait_for_evicted_segments,
+    Fixture, PARTITION, append, assert_messages, back_up_from_tier, create_orders_topic,
+    open_with_client, wait_for_evicted_segments,
 };
 
 fn partition_file(fixture: &Fixture, name: String) -> PathBuf {
@@ -31,20 +29,13 @@ fn mark_offsets_as_accepted_loss(fixture: &Fixture, offsets: Range<u64>) {
     fs::write(partition_file(fixture, gap_file_name(&offsets)), "").unwrap();
 }
 
-/// Returns the object key of the uploaded `.log` file that holds `offset`.
-fn segment_object_key(fixture: &Fixture, offset: u64) -> String {
-    let keys = fixture.object_keys(fixture.incarnations_in_bucket()[0]);
-    let base = format!("/{:020}-", offset / 4 * 4);
-    keys.into_iter().find(|key| key.contains(&base) && key.ends_with(".log")).unwrap()
-}
-
 fn with_flipped_bit(mut segment: Vec<u8>, offset: u64) -> Vec<u8> {
     segment[(offset as usize % 4 * 256 + 100) << 10] ^= 1;
     segment
 }
 
 fn corrupt_object(fixture: &Fixture, offset: u64) {
-    let key = segment_object_key(fixture, offset);
+    let key = fixture.segment_key(offset / 4 * 4);
     let bytes = block_on(fixture.store.get(&key)).unwrap().0.to_vec();
     block_on(fixture.store.put(&key, with_flipped_bit(bytes, offset).into())).unwrap();
 }
@@ -87,7 +78,7 @@ fn damaged_objects_are_replaced_from_local_files() {
     upload_all(&fixture, "old");
     corrupt_object(&fixture, 1);
     corrupt_object(&fixture, 5);
-    block_on(fixture.store.delete(&segment_object_key(&fixture, 8))).unwrap();
+    block_on(fixture.store.delete(&fixture.segment_key(8))).unwrap();
     back_up(&fixture, "whole").unwrap();
     corrupt_local_file(&fixture, 6);
     assert!(back_up(&fixture, "refused").unwrap_err().contains("offsets 6 to 6"));
@@ -105,18 +96,13 @@ fn lost_messages_fail_backups_and_bucket_hand_overs_until_the_operator_accepts_t
     upload_all(&fixture, "old");
     run_with_bucket(&fixture, "old", |client| wait_for_evicted_segments(client, 1));
     for missing in [0, 8, 12, 20] {
-        block_on(fixture.store.delete(&segment_object_key(&fixture, missing))).unwrap();
+        block_on(fixture.store.delete(&fixture.segment_key(missing))).unwrap();
     }
     [5, 16].into_iter().for_each(|offset| corrupt_object(&fixture, offset));
     [0..4, 8..12, 12..16, 16..17, 20..21]
         .into_iter()
         .for_each(|gap| mark_offsets_as_accepted_loss(&fixture, gap));
-    let moved = hand_over(
-        fixture.builder("old"),
-        &tier_with_users_file(&fixture),
-        PROCEDURE_TIMEOUT,
-        |_| {},
-    );
+    let moved = super::try_hand_over(&fixture, "old");
     for error in [moved.unwrap_err().to_string(), back_up(&fixture, "refused").unwrap_err()] {
         assert!(
             error.contains("offsets 5 to 5") && error.contains("corelog-broker losses"),

@@ -9,28 +9,32 @@ use corelog::internal::{OnDivergence, take_over};
 use corelog::tier::{Tier, restore};
 use corelog::{Ack, BatchBuilder, Client, Message, Poll};
 use corelog_testkit::wait::until;
-use corelog_tier::{StoreError, StoreErrorKind};
 
-use super::fault_injection::fault_injecting_tier;
+use super::fault_injection::{fault_injecting_tier, unavailable};
 use super::{
     SECOND_TOPIC_PARTITION, add_topic, bucket_checksums, copy_path, fixture_with_backup,
-    run_with_bucket, run_without_bucket, tier_with_users_file, try_take_over, upload_all,
-    upload_and_restore,
+    run_with_bucket, run_without_bucket, start_offset, tier_with_users_file, try_take_over,
+    upload_all, upload_and_restore,
 };
-use crate::support::back_up_from_tier;
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload,
-    wait_for_evicted_segments, wait_for_tier_status,
+    Fixture, PARTITION, append, assert_messages, back_up_from_tier, open_with_client,
+    wait_for_catalog_upload, wait_for_evicted_segments, wait_for_tier_status,
 };
 
 fn unavailable_tier(fixture: &Fixture) -> Tier {
-    fault_injecting_tier(fixture, |_, _| Err(StoreError::new(StoreErrorKind::Unavailable, "503")))
+    fault_injecting_tier(fixture, |_, _| Err(unavailable("503")))
 }
 
 fn set_expiry(client: &Client, expiry: &str) {
     let mut patch = OptionsBuilder::new();
     patch.push("message_expiry", HeaderValue::String(expiry)).unwrap();
     client.catalog().update_topic("shop", "orders", "orders", &patch.block()).wait().unwrap();
+}
+
+/// Expires the six messages of a directory, and waits until they are deleted.
+fn expire_all_messages(client: &Client) {
+    set_expiry(client, "1us");
+    until("the expiry", || start_offset(client), |start| *start == 6);
 }
 
 fn assert_trim_is_refused(client: &Client) {
@@ -50,14 +54,7 @@ fn a_take_over_recovers_uploaded_messages_that_an_outdated_directory_expired_loc
             wait_for_catalog_upload(client);
         });
         (end > 4).then(|| upload_all(&fixture, "old"));
-        run_without_bucket(&fixture, "copy", |client| {
-            set_expiry(client, "1us");
-            until(
-                "the expiry",
-                || client.log(PARTITION).bounds().wait().unwrap().start,
-                |it| *it == 6,
-            );
-        });
+        run_without_bucket(&fixture, "copy", expire_all_messages);
         try_take_over(&fixture, "copy").unwrap();
         let next = end.max(6);
         run_with_bucket(&fixture, "copy", |client| {
@@ -85,10 +82,7 @@ fn a_hand_over_and_restore_keep_the_end_offset_of_a_log_whose_last_messages_expi
         set_expiry(client, "30d");
         wait_for_catalog_upload(client);
     });
-    run_without_bucket(&fixture, "copy", |client| {
-        set_expiry(client, "1us");
-        until("the expiry", || client.log(PARTITION).bounds().wait().unwrap().start, |it| *it == 6);
-    });
+    run_without_bucket(&fixture, "copy", expire_all_messages);
     try_take_over(&fixture, "copy").unwrap();
     upload_all(&fixture, "copy");
     restore(fixture.path("new"), &tier_with_users_file(&fixture)).unwrap();
@@ -112,8 +106,7 @@ fn an_engine_opened_on_a_backup_or_with_tiering_paused_applies_no_retention() {
     ];
     let engines = builders.map(open_with_client);
     engines.iter().for_each(|(_, client)| set_expiry(client, "1us"));
-    let starts =
-        || engines.each_ref().map(|(_, it)| it.log(PARTITION).bounds().wait().unwrap().start);
+    let starts = || engines.each_ref().map(|(_, it)| start_offset(it));
     assert_eq!(until("the service's retention", starts, |starts| starts[2] == 6), [0, 0, 6]);
     drop(engines);
     try_take_over(&fixture, "backup").unwrap();
@@ -157,7 +150,7 @@ fn an_engine_opened_on_a_backup_refuses_appends_and_trims_until_it_takes_over_a_
     for (name, store) in
         [("backup", unavailable_tier(&fixture)), ("orphan", tier_with_users_file(&empty))]
     {
-        let (_engine, client) = open_with_client(fixture.builder(name).tier(store));
+        let (_engine, client) = fixture.open_with(name, store);
         append(&client, PARTITION, 6..7, 1);
         assert_messages(&client, PARTITION, 4..7, 1);
         assert_eq!(client.trim_to(PARTITION, 4).wait().unwrap().start, 4);
@@ -183,7 +176,7 @@ fn a_former_bucket_owner_refuses_trims_even_after_a_restart_without_its_object_s
 fn a_hand_over_keeps_deleted_objects_that_are_in_their_grace_period() {
     let fixture = fixture_with_backup();
     let keeping = tier_with_users_file(&fixture).delete_after(Duration::from_secs(7 * 86_400));
-    let (engine, client) = open_with_client(fixture.builder("old").tier(keeping));
+    let (engine, client) = fixture.open_with("old", keeping);
     add_topic(&client, "returns");
     append(&client, SECOND_TOPIC_PARTITION, 0..6, 1);
     wait_for_evicted_segments(&client, 1);
@@ -206,10 +199,7 @@ fn a_self_contained_backup_adopts_the_buckets_retention_on_take_over() {
             .wait()
             .unwrap();
     });
-    run_without_bucket(&fixture, "whole", |client| {
-        set_expiry(client, "1us");
-        until("the expiry", || client.log(PARTITION).bounds().wait().unwrap().start, |it| *it == 6);
-    });
+    run_without_bucket(&fixture, "whole", expire_all_messages);
     try_take_over(&fixture, "whole").unwrap();
     assert_messages(&upload_and_restore(&fixture, "whole").1, PARTITION, 0..6, 1);
 }

@@ -10,8 +10,7 @@ use super::{
     copy_path, fixture_with_backup, run_with_bucket, run_without_bucket, tier_with_users_file,
     try_take_over, upload_all, upload_and_restore,
 };
-use crate::support::back_up_from_tier;
-use crate::support::{PARTITION, append, assert_messages};
+use crate::support::{PARTITION, append, assert_messages, back_up_from_tier};
 
 #[track_caller]
 fn assert_log_is(client: &Client, offsets: Range<u64>) {

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use corelog::internal::{HandOverError, hand_over, hand_over_while};
 use corelog::tier::restore;
 use corelog::{Ack, BatchBuilder, Message, PartitionId, Poll};
-use corelog_tier::{ObjectStore, StoreError, StoreErrorKind};
+use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
-use super::fault_injection::fault_injecting_tier;
+use super::fault_injection::{fault_injecting_tier, unavailable};
 use super::{
     PROCEDURE_TIMEOUT, consumer_key, copy_path, fixture_with_backup, tier_with_users_file,
     upload_all,
@@ -85,7 +85,7 @@ fn a_hand_over_that_cannot_upload_everything_fails_and_reports_the_cause() {
     let denying = |suffix| {
         fault_injecting_tier(&fixture, move |key, is_write| {
             match is_write && key.ends_with::<&str>(suffix) {
-                true => Err(StoreError::new(StoreErrorKind::Unavailable, "AccessDenied")),
+                true => Err(unavailable("AccessDenied")),
                 false => Ok(Duration::ZERO),
             }
         })
@@ -110,10 +110,7 @@ fn a_hand_over_that_cannot_upload_everything_fails_and_reports_the_cause() {
 #[test]
 fn a_hand_over_refuses_a_backup_or_a_directory_that_lacks_a_partition() {
     let fixture = fixture_with_backup();
-    let error = |name| {
-        hand_over(fixture.builder(name), &tier_with_users_file(&fixture), PROCEDURE_TIMEOUT, |_| {})
-            .unwrap_err()
-    };
+    let error = |name| super::try_hand_over(&fixture, name).unwrap_err();
     assert!(matches!(error("backup"), HandOverError::NotOwner));
     std::fs::remove_dir_all(fixture.path("old/streams")).unwrap();
     assert!(matches!(error("old"), HandOverError::Partition { partition: PARTITION, .. }));

@@ -5,7 +5,7 @@
 mod damage;
 mod deletions;
 mod exact_trims;
-mod fault_injection;
+pub(crate) mod fault_injection;
 mod hand_over;
 mod outages;
 mod ownership;
@@ -19,11 +19,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use corelog::backup::BackupOptions;
 use corelog::consumers::ConsumerKey;
 use corelog::internal::format::Identifier;
 use corelog::internal::format::checksum::xxh3;
-use corelog::internal::{OnDivergence, TakeOverError, TakenOver, restore_read_only};
+use corelog::internal::{
+    HandOverError, OnDivergence, TakeOverError, TakenOver, restore_read_only, take_over,
+};
 use corelog::tier::Tier;
 use corelog::{Client, Engine, PartitionId, TopicConfig};
 use corelog_tier::ObjectStore;
@@ -67,20 +68,22 @@ fn run_without_bucket_allowing_appends(fixture: &Fixture, name: &str, work: impl
 }
 
 fn run_with_bucket(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
-    let (engine, client) =
-        open_with_client(fixture.builder(name).tier(tier_with_users_file(fixture)));
+    let (engine, client) = fixture.open_with(name, tier_with_users_file(fixture));
     work(&client);
     engine.close_blocking().unwrap();
 }
 
+fn try_hand_over(fixture: &Fixture, name: &str) -> Result<(), HandOverError> {
+    let tier = tier_with_users_file(fixture);
+    corelog::internal::hand_over(fixture.builder(name), &tier, PROCEDURE_TIMEOUT, |_| {}).map(drop)
+}
+
 fn upload_all(fixture: &Fixture, name: &str) {
-    corelog::internal::hand_over(
-        fixture.builder(name),
-        &tier_with_users_file(fixture),
-        PROCEDURE_TIMEOUT,
-        |_| {},
-    )
-    .unwrap();
+    try_hand_over(fixture, name).unwrap();
+}
+
+fn start_offset(client: &Client) -> u64 {
+    client.log(PARTITION).bounds().wait().unwrap().start
 }
 
 /// Returns a fixture with the directories `old` and `backup`. Both have six messages in
@@ -92,10 +95,7 @@ fn fixture_with_backup() -> Fixture {
         std::fs::write(fixture.path("old/users"), "alice").unwrap();
         append(client, PARTITION, 0..6, 1);
         crate::support::wait_for_evicted_segments(client, 1);
-        client
-            .backup_with(fixture.path("backup"), BackupOptions::default().refer_to_bucket(true))
-            .wait()
-            .unwrap();
+        fixture.back_up_referring(client, "backup");
     });
     fixture
 }
@@ -106,20 +106,11 @@ fn add_topic(client: &Client, name: &str) {
 }
 
 fn try_take_over(fixture: &Fixture, name: &str) -> Result<TakenOver, TakeOverError> {
-    corelog::internal::take_over(
-        fixture.path(name),
-        &tier_with_users_file(fixture),
-        OnDivergence::Refuse,
-    )
+    take_over(fixture.path(name), &tier_with_users_file(fixture), OnDivergence::Refuse)
 }
 
 fn take_over_keeping_local_logs(fixture: &Fixture, name: &str) -> TakenOver {
-    corelog::internal::take_over(
-        fixture.path(name),
-        &tier_with_users_file(fixture),
-        OnDivergence::KeepLocal,
-    )
-    .unwrap()
+    take_over(fixture.path(name), &tier_with_users_file(fixture), OnDivergence::KeepLocal).unwrap()
 }
 
 /// Uploads all data of the directory `name`, which shows that every partition can still upload.

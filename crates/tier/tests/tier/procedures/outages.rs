@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use corelog::internal::{BackupError, CatalogConflict, OnDivergence, hand_over, take_over};
 use corelog::tier::restore;
-use corelog_tier::{StoreError, StoreErrorKind};
 
-use super::fault_injection::{fault_injecting_tier, tier_sending_conditional_writes_twice};
+use super::fault_injection::{
+    fault_injecting_tier, tier_sending_conditional_writes_twice, unavailable,
+};
 use super::{
     PROCEDURE_TIMEOUT, add_topic, fixture_with_backup, run_with_bucket, run_without_bucket,
 };
-use crate::support::back_up_from_tier;
 use crate::support::{
-    PARTITION, assert_messages, open_with_client, tier_status, wait_for_catalog_upload,
+    PARTITION, assert_messages, back_up_from_tier, tier_status, wait_for_catalog_upload,
     wait_for_tier_status,
 };
 
@@ -29,7 +29,7 @@ fn backups_restores_and_take_overs_retry_every_failed_store_request() {
             % 3
         {
             0 => Ok(Duration::ZERO),
-            _ => Err(StoreError::new(StoreErrorKind::Unavailable, "503")),
+            _ => Err(unavailable("503")),
         }
     });
     run_without_bucket(&fixture, "old", |client| {
@@ -52,7 +52,7 @@ fn backups_restores_and_take_overs_retry_every_failed_store_request() {
 #[test]
 fn backup_restore_take_over_and_hand_over_fail_fast_if_the_store_never_responds() {
     let fixture = fixture_with_backup();
-    let refusal = StoreError::new(StoreErrorKind::Unavailable, "connection refused");
+    let refusal = unavailable("connection refused");
     for (reply, cause) in
         [(Ok(PROCEDURE_TIMEOUT), "did not respond"), (Err(refusal), "connection refused")]
     {
@@ -83,8 +83,7 @@ fn the_grace_period_of_a_deleted_topic_passes_while_the_engine_is_stopped() {
     const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(1);
     let fixture = fixture_with_backup();
     let incarnation = fixture.incarnations_in_bucket()[0];
-    let open =
-        |grace| open_with_client(fixture.builder("old").tier(fixture.tier().delete_after(grace)));
+    let open = |grace| fixture.open_with("old", fixture.tier().delete_after(grace));
     // Each new stream causes a catalog upload. Wait for two, because objects whose grace period has
     // ended are deleted after the first and before the second.
     let run = |grace, streams: [&str; 2]| {
@@ -115,10 +114,10 @@ fn discarding_bucket_only_topics_survives_a_restart_before_the_catalog_is_upload
     fs::write(fixture.path("old/catalog.redb"), older).unwrap();
     fs::remove_dir_all(fixture.path("old/streams/0/topics/1")).unwrap();
     let read_only = fault_injecting_tier(&fixture, |_, writes| match writes {
-        true => Err(StoreError::new(StoreErrorKind::Unavailable, "503")),
+        true => Err(unavailable("503")),
         false => Ok(Duration::ZERO),
     });
-    let (engine, client) = open_with_client(fixture.builder("old").tier(read_only));
+    let (engine, client) = fixture.open_with("old", read_only);
     wait_for_tier_status(&client, "outdated", |it| it.is_outdated);
     CatalogConflict::reported(&fixture.path("old")).unwrap().discard().unwrap();
     wait_for_tier_status(&client, "discarded", |it| !it.is_outdated);

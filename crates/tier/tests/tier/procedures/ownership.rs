@@ -13,8 +13,8 @@ use super::{
     try_take_over,
 };
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, open_with_client, tier_status,
-    wait_for_catalog_upload, wait_for_evicted_segments, wait_for_tier_status,
+    Fixture, PARTITION, append, assert_messages, tier_status, wait_for_catalog_upload,
+    wait_for_evicted_segments, wait_for_tier_status,
 };
 
 #[track_caller]
@@ -102,7 +102,7 @@ fn a_former_owner_and_a_read_only_restore_refuse_appends_until_they_take_over() 
 #[test]
 fn an_unrelated_bucket_proves_no_other_owner() {
     let [fixture, other] = [(); 2].map(|()| Fixture::with_evicted_segments());
-    let (engine, client) = open_with_client(fixture.builder("data").tier(other.tier()));
+    let (engine, client) = fixture.open_with("data", other.tier());
     wait_for_tier_status(&client, "fenced", |it| it.is_fenced);
     // A new partition learns of the bucket's owner as it opens.
     super::add_topic(&client, "returns");

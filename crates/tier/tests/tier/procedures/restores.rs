@@ -37,8 +37,7 @@ fn a_read_only_restore_serves_polls_without_writing_and_can_take_over_later() {
     for name in ["drill", "standby"] {
         restore_read_only(fixture.path(name), &watched).unwrap();
     }
-    let (engine, client) =
-        open_with_client(fixture.builder("drill").tier(watched.delete_after(Duration::ZERO)));
+    let (engine, client) = fixture.open_with("drill", watched.delete_after(Duration::ZERO));
     assert_messages(&client, PARTITION, 0..4, 1);
     client.catalog().delete_stream("shop").wait().unwrap();
     upload_all(&fixture, "old");

@@ -19,8 +19,7 @@ use super::{
     upload_and_restore,
 };
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload,
-    wait_for_evicted_segments,
+    Fixture, PARTITION, append, assert_messages, wait_for_catalog_upload, wait_for_evicted_segments,
 };
 
 /// Leaves the bucket as releases up to 0.1.6 did after `work` on the copied directory `name`: with
@@ -28,7 +27,7 @@ use crate::support::{
 fn run_as_unconfirmed_owner(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
     fs::create_dir(fixture.path(name).join("tier-confirm")).unwrap();
     let tier = tier_with_users_file(fixture).delete_after(Duration::from_secs(3600));
-    let (engine, client) = open_with_client(fixture.builder(name).tier(tier));
+    let (engine, client) = fixture.open_with(name, tier);
     work(&client);
     engine.close_blocking().unwrap();
     let mut catalog = RemoteCatalog::decode(&fixture.bucket_catalog_bytes().unwrap()).unwrap();
@@ -102,8 +101,7 @@ fn a_take_over_revives_the_remaining_data_of_a_topic_deleted_after_the_backup() 
     for (grace, start) in [(Duration::ZERO, 4), (Duration::MAX, 0)] {
         let fixture = fixture_with_backup();
         let incarnation = fixture.incarnations_in_bucket()[0];
-        let (engine, client) =
-            open_with_client(fixture.builder("old").tier(fixture.tier().delete_after(grace)));
+        let (engine, client) = fixture.open_with("old", fixture.tier().delete_after(grace));
         client.catalog().delete_topic("shop", "orders").wait().unwrap();
         wait_for_catalog_upload(&client);
         if start > 0 {

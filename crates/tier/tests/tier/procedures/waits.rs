@@ -4,7 +4,6 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use corelog::backup::BackupOptions;
 use corelog::internal::{
     CatalogConflict, OnDivergence, RetentionWait, TopicUpdate, rebuild_catalog, take_over,
 };
@@ -12,19 +11,18 @@ use corelog::{Ack, BatchBuilder, Client, EngineBuilder, Message, TopicConfig};
 use corelog_testkit::wait::until;
 
 use super::{
-    consumer_key, copy_path, run_with_bucket, run_without_bucket, tier_with_users_file,
-    try_take_over,
+    consumer_key, copy_path, run_with_bucket, run_without_bucket, start_offset,
+    tier_with_users_file, try_take_over,
 };
-use crate::support::back_up_from_tier;
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
-    wait_for_catalog_upload, wait_for_evicted_segments, wait_for_tier_status,
+    Fixture, PARTITION, append, assert_messages, back_up_from_tier, create_orders_topic,
+    open_with_client, wait_for_catalog_upload, wait_for_evicted_segments, wait_for_tier_status,
 };
 
 /// Opens the directory `data` with a bucket that it evicts nothing to, for the duration of `work`.
 fn run_without_eviction(fixture: &Fixture, work: impl FnOnce(&Client)) {
     let tier = tier_with_users_file(fixture).local_bytes(u64::MAX);
-    let (engine, client) = open_with_client(fixture.builder("data").tier(tier));
+    let (engine, client) = fixture.open_with("data", tier);
     work(&client);
     engine.close_blocking().unwrap();
 }
@@ -54,10 +52,6 @@ fn expire_all(client: &Client) {
     client.catalog().alter_topic("shop", "orders", update).wait().unwrap();
 }
 
-fn start_offset(client: &Client) -> u64 {
-    client.log(PARTITION).bounds().wait().unwrap().start
-}
-
 #[track_caller]
 fn wait_until_all_expired(client: &Client) {
     until("the expiry", || start_offset(client), |start| *start == 6);
@@ -85,13 +79,7 @@ fn retention_visibly_waits_for_an_outdated_catalog_until_the_operator_keeps_it()
     copy_path(&fixture, "data", "untiered");
     run_without_bucket(&fixture, "untiered", |client| {
         wait_for_reasons(client, &[RetentionWait::CatalogOutdated]);
-        assert!(
-            client
-                .backup_with(fixture.path("backup"), BackupOptions::default().refer_to_bucket(true))
-                .wait()
-                .unwrap()
-                .needs_take_over
-        );
+        assert!(fixture.back_up_referring(client, "backup").needs_take_over);
     });
     run_with_bucket(&fixture, "data", |client| {
         wait_for_tier_status(client, "outdated", |it| it.is_outdated);
@@ -142,13 +130,7 @@ fn lost_consumer_offsets_make_retention_wait_for_the_bucket_even_with_tiering_of
     run_without_bucket(&fixture, "data", |client| {
         expire_all(client);
         wait_for_reasons(client, &[RetentionWait::OffsetsUnknown]);
-        assert!(
-            client
-                .backup_with(fixture.path("backup"), BackupOptions::default().refer_to_bucket(true))
-                .wait()
-                .unwrap()
-                .needs_take_over
-        );
+        assert!(fixture.back_up_referring(client, "backup").needs_take_over);
     });
     let (_engine, client) = open_with_client(tiered());
     wait_for_reasons(&client, &[RetentionWait::Consumer]);
@@ -194,10 +176,7 @@ fn accepts_append(fixture: &Fixture, name: &str) -> bool {
 /// Backs up to `name`, and returns whether the backup accepts an append, as its report must say.
 fn backup_accepts_append(fixture: &Fixture, builder: EngineBuilder, name: &str) -> bool {
     let (engine, client) = open_with_client(builder);
-    let report = client
-        .backup_with(fixture.path(name), BackupOptions::default().refer_to_bucket(true))
-        .wait()
-        .unwrap();
+    let report = fixture.back_up_referring(&client, name);
     engine.close_blocking().unwrap();
     assert_eq!(accepts_append(fixture, name), !report.needs_take_over, "{name}");
     !report.needs_take_over
@@ -236,7 +215,7 @@ fn a_stopped_directory_never_proves_that_tiering_is_off() {
         ("on again, with another store", |fixture| {
             run_without_bucket(fixture, "data", |_| {});
             let empty = Fixture::new();
-            let (engine, _) = open_with_client(fixture.builder("data").tier(empty.tier()));
+            let (engine, _) = fixture.open_with("data", empty.tier());
             engine.close_blocking().unwrap();
         }),
     ];

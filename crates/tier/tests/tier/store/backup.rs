@@ -3,16 +3,16 @@
 use std::fs;
 
 use corelog::Poll;
-use corelog::backup::BackupOptions;
 use corelog::internal::BackupError;
+use corelog::internal::format::segment_file_name;
+use corelog::internal::format::tier::RemoteManifest;
 use corelog_testkit::wait::until;
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
-use crate::support::back_up_from_tier;
 use crate::support::{
-    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client,
-    wait_for_evicted_segments, wait_for_tier_status,
+    Fixture, PARTITION, append, assert_messages, back_up_from_tier, create_orders_topic,
+    open_with_client, wait_for_evicted_segments, wait_for_tier_status,
 };
 
 const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
@@ -21,10 +21,7 @@ const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
 /// closed.
 fn fixture_with_evicted_messages() -> Fixture {
     let fixture = Fixture::new();
-    let (engine, client) = fixture.open("data");
-    create_orders_topic(&client, 1, 1 << 20);
-    append(&client, PARTITION, 0..10, 1);
-    wait_for_evicted_segments(&client, 2);
+    let (engine, client) = fixture.open_and_evict("data", 10);
     engine.close_blocking().unwrap();
     fixture
 }
@@ -36,10 +33,7 @@ fn a_self_contained_backup_includes_the_evicted_segments_that_a_referring_one_om
     create_orders_topic(&client, 1, 5 << 20);
     append(&client, PARTITION, 0..42, 1);
     wait_for_evicted_segments(&client, 2);
-    let plain = client
-        .backup_with(fixture.path("plain"), BackupOptions::default().refer_to_bucket(true))
-        .wait()
-        .unwrap();
+    let plain = fixture.back_up_referring(&client, "plain");
     assert_eq!((plain.omitted_messages, plain.omitted_bytes >> 20), (40, 10));
     let whole = client.backup(fixture.path("whole")).wait().unwrap();
     assert_eq!((whole.omitted_messages, whole.downloaded_bytes), (0, plain.omitted_bytes));
@@ -55,7 +49,7 @@ fn a_self_contained_backup_includes_the_evicted_segments_that_a_referring_one_om
     wait_for_tier_status(&copy, "fenced", |it| it.is_fenced);
     engine.close_blocking().unwrap();
     let elsewhere = Fixture::new();
-    let (_engine, copy) = open_with_client(fixture.builder("whole").tier(elsewhere.tier()));
+    let (_engine, copy) = fixture.open_with("whole", elsewhere.tier());
     wait_for_evicted_segments(&copy, 2);
 }
 
@@ -64,14 +58,7 @@ fn a_backup_counts_and_downloads_segments_that_only_the_bucket_lists() {
     let fixture = fixture_with_evicted_messages();
     fs::remove_file(fixture.path(PARTITION_DIR).join("tier-manifest")).unwrap();
     let (_engine, client) = open_with_client(fixture.builder("data"));
-    assert_eq!(
-        client
-            .backup_with(fixture.path("plain"), BackupOptions::default().refer_to_bucket(true))
-            .wait()
-            .unwrap()
-            .omitted_messages,
-        8
-    );
+    assert_eq!(fixture.back_up_referring(&client, "plain").omitted_messages, 8);
     back_up_from_tier(&client, fixture.path("whole"), Some(&fixture.tier())).wait().unwrap();
     let (_copy, copy) = open_with_client(fixture.builder("whole"));
     assert_messages(&copy, PARTITION, 0..10, 1);
@@ -80,15 +67,14 @@ fn a_backup_counts_and_downloads_segments_that_only_the_bucket_lists() {
 #[test]
 fn a_backup_replaces_a_damaged_local_segment_with_the_buckets_copy() {
     let fixture = Fixture::new();
-    let (engine, client) =
-        open_with_client(fixture.builder("data").tier(fixture.tier().local_bytes(1 << 30)));
+    let (engine, client) = fixture.open_with("data", fixture.tier().local_bytes(1 << 30));
     create_orders_topic(&client, 1, 1 << 20);
     append(&client, PARTITION, 0..6, 1);
     let listed = || fs::read(fixture.path(PARTITION_DIR).join("tier-manifest")).unwrap_or_default();
-    let empty = corelog::internal::format::tier::RemoteManifest::default().encode();
+    let empty = RemoteManifest::default().encode();
     until("published", listed, |now| now.len() > empty.len());
     engine.close_blocking().unwrap();
-    let path = fixture.path(PARTITION_DIR).join(corelog::internal::format::segment_file_name(0));
+    let path = fixture.path(PARTITION_DIR).join(segment_file_name(0));
     let mut bytes = fs::read(&path).unwrap();
     bytes[1000] ^= 1;
     fs::write(&path, bytes).unwrap();
@@ -109,8 +95,7 @@ fn a_backup_stays_incomplete_if_an_object_is_damaged_or_missing() {
     };
     assert!(matches!(fail("no tier", None), BackupError::NoTier { partition: PARTITION }));
     let tier = fixture.tier();
-    let objects = fixture.object_keys(fixture.incarnations_in_bucket()[0]);
-    let key = objects.iter().find(|key| key.ends_with(".log")).unwrap();
+    let key = &fixture.segment_key(0);
     let intact = block_on(fixture.store.get(key)).unwrap().0;
     let mut flipped = intact.to_vec();
     flipped[1000] ^= 1;
@@ -130,26 +115,18 @@ fn a_backup_stays_incomplete_if_an_object_is_damaged_or_missing() {
 #[test]
 fn a_backup_has_each_batch_once_if_local_segments_and_bucket_objects_partly_overlap() {
     let fixture = Fixture::new();
-    let (engine, client) =
-        open_with_client(fixture.builder("data").tier(fixture.tier().local_bytes(1 << 30)));
+    let (engine, client) = fixture.open_with("data", fixture.tier().local_bytes(1 << 30));
     create_orders_topic(&client, 1, 1 << 20);
     append(&client, PARTITION, 0..10, 1);
     let listed = || {
         let bytes = fs::read(fixture.path(PARTITION_DIR).join("tier-manifest")).ok()?;
         let incarnation = *fixture.incarnations_in_bucket().first()?;
-        Some(
-            corelog::internal::format::tier::RemoteManifest::decode(&bytes, incarnation)
-                .ok()?
-                .end(),
-        )
+        Some(RemoteManifest::decode(&bytes, incarnation).ok()?.end())
     };
     until("two published segments", listed, |end| *end == Some(8));
     engine.close_blocking().unwrap();
-    let file = |dir, base| {
-        fixture
-            .path(&PARTITION_DIR.replace("data", dir))
-            .join(corelog::internal::format::segment_file_name(base))
-    };
+    let file =
+        |dir, base| fixture.path(&PARTITION_DIR.replace("data", dir)).join(segment_file_name(base));
     let sealed = |dir| [0, 2, 4].map(|base| fs::read(file(dir, base)).unwrap_or_default()).concat();
     // Make one local file hold the second half of the first object and all of the second object.
     let log = sealed("data");
@@ -167,10 +144,7 @@ fn a_backup_counts_only_the_retained_messages_that_it_leaves_to_the_bucket() {
     let fixture = fixture_with_evicted_messages();
     let (_engine, client) = fixture.open("data");
     client.delete_before(PARTITION, 3).wait().unwrap();
-    let report = client
-        .backup_with(fixture.path("plain"), BackupOptions::default().refer_to_bucket(true))
-        .wait()
-        .unwrap();
+    let report = fixture.back_up_referring(&client, "plain");
     assert_eq!((report.omitted_messages, report.omitted_bytes >> 20), (5, 1));
 }
 
@@ -188,8 +162,7 @@ fn a_backup_outlives_the_retention_of_its_source() {
 #[test]
 fn a_backup_keeps_everything_else_if_an_object_is_lost() {
     let fixture = fixture_with_evicted_messages();
-    let keys = fixture.object_keys(fixture.incarnations_in_bucket()[0]);
-    block_on(fixture.store.delete(keys.iter().find(|it| it.ends_with(".log")).unwrap())).unwrap();
+    block_on(fixture.store.delete(&fixture.segment_key(0))).unwrap();
     let (_engine, client) = open_with_client(fixture.builder("data"));
     let backup = back_up_from_tier(&client, fixture.path("backup"), Some(&fixture.tier()));
     let error = backup.wait().unwrap_err();

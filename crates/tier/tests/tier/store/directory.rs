@@ -13,7 +13,6 @@ use futures_lite::future::block_on;
 
 use crate::support::{
     Fixture, PARTITION, append, assert_messages, create_orders_topic, wait_for_catalog_upload,
-    wait_for_evicted_segments,
 };
 
 /// Returns a fixture whose store is the directory `cold`, even if there is an S3 server.
@@ -52,10 +51,7 @@ fn the_store_the_data_and_a_backup_can_each_be_at_the_root_of_a_file_system() {
     create_old_file(&root.join("two\nlines"));
     block_on(fixture.store.list("")).unwrap();
 
-    let (engine, client) = fixture.open("data");
-    create_orders_topic(&client, 1, 1 << 20);
-    append(&client, PARTITION, 0..5, 1);
-    wait_for_evicted_segments(&client, 1);
+    let (engine, client) = fixture.open_and_evict("data", 5);
     wait_for_catalog_upload(&client);
     client.backup(fixture.path("backup")).wait().unwrap();
     engine.close_blocking().unwrap();
