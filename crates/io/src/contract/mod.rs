@@ -12,13 +12,12 @@ mod platform;
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::Poll;
 use std::time::Duration;
 
+use crate::task::{Panic, boxed, caught};
 use crate::{BLOCK, Buf, Clock, Disk, File, IoError, Open, Platform, Spawn};
 
 type FileOf<P> = <<P as Platform>::Disk as Disk>::File;
@@ -89,30 +88,9 @@ async fn run_case<P: Platform>(
 ) {
     let case = TestContext { platform: platform.clone(), dir: root.join(name) };
     case.disk().create_dir(&case.dir).await.expect("the directory of a case");
-    NamedTestFuture { name, future: Box::pin(body(case)) }.await;
-}
-
-/// A future that prefixes any panic message with the name of the case.
-struct NamedTestFuture<F> {
-    name: &'static str,
-    future: Pin<Box<F>>,
-}
-
-impl<F: Future<Output = ()>> Future for NamedTestFuture<F> {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        match catch_unwind(AssertUnwindSafe(|| self.future.as_mut().poll(cx))) {
-            Ok(polled) => polled,
-            Err(payload) => {
-                let message = payload
-                    .downcast_ref::<String>()
-                    .map(String::as_str)
-                    .or_else(|| payload.downcast_ref::<&str>().copied())
-                    .unwrap_or("a panic without a message");
-                panic!("contract case {}: {message}", self.name);
-            }
-        }
+    let message = |panic: Panic| crate::sim::panic_message(&*panic);
+    if let Err(message) = caught(boxed(body(case)), message).await {
+        panic!("contract case {name}: {message}");
     }
 }
 

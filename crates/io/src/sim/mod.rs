@@ -96,6 +96,7 @@ pub use rng::Rng;
 pub use state::Harm;
 pub use store::{SimStore, StoreFault, StoreOp};
 pub use task::TaskPanic;
+pub(crate) use task::panic_message;
 pub use trace::Event;
 
 use crate::Platform;

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::pin::pin;
 use std::time::Duration;
 
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{BLOCK, Disk, File, IoOp};
 
-use super::{contents_after_power_cuts, create, create_durable_file, filled_buffer, poll_once};
+use super::{
+    contents_after_power_cuts, create, create_durable_file, filled_buffer, poll_once, simulate,
+    start,
+};
 
 /// The distinct sets of paths that remain after `body` and a power cut, over 200 seeds.
 fn paths_after_power_cuts(body: impl AsyncFn(&Sim)) -> BTreeSet<Vec<String>> {
@@ -111,29 +113,24 @@ fn replacing_by_rename_leaves_the_old_or_the_new_file_never_neither() {
 
 #[test]
 fn a_power_cut_never_reorders_a_rename_and_a_creation_of_the_same_path() {
-    let seen = paths_after_power_cuts(async |sim| {
+    let replace = async |sim: &Sim| {
         create_durable_file(sim.disk(), "/a", 1, 1).await;
         sim.disk().rename(Path::new("/a"), Path::new("/old")).await.expect("rename");
         create(sim.disk(), "/a").await;
-    });
+    };
+    let seen = paths_after_power_cuts(replace);
     assert_eq!(seen, set_of_path_lists([&["/a"], &["/old"], &["/a", "/old"]]));
     // The new, empty /a never survives without the rename that freed its name.
     for seed in 0..200 {
         let sim = Sim::new(seed);
-        sim.run(async {
-            create_durable_file(sim.disk(), "/a", 1, 1).await;
-            sim.disk().rename(Path::new("/a"), Path::new("/old")).await.expect("rename");
-            create(sim.disk(), "/a").await;
-        });
+        sim.run(replace(&sim));
         sim.disk().power_cut(seed);
         let kept = ["/a", "/old"].map(|p| sim.disk().contents(p).unwrap_or_default());
         assert!(kept.contains(&vec![1; BLOCK]), "seed {seed}: the renamed file is lost");
     }
     let sim = Sim::new(1);
     sim.run(async {
-        create_durable_file(sim.disk(), "/a", 1, 1).await;
-        sim.disk().rename(Path::new("/a"), Path::new("/old")).await.expect("rename");
-        create(sim.disk(), "/a").await;
+        replace(&sim).await;
         sim.disk().sync_dir(Path::new("/")).await.expect("sync directory");
     });
     sim.disk().power_cut(1);
@@ -158,8 +155,7 @@ fn a_directory_sync_covers_only_changes_completed_before_it_began() {
         let disk = sim.disk();
         create(disk, "/a").await;
         disk.inject(Fault::delay(Duration::from_millis(50)).of(IoOp::SyncDir));
-        let mut sync = pin!(disk.sync_dir(Path::new("/")));
-        assert!(poll_once(sync.as_mut()).await.is_none(), "in flight");
+        let mut sync = start(disk.sync_dir(Path::new("/"))).await;
         create(disk, "/b").await;
         assert!(poll_once(sync.as_mut()).await.is_none(), "the sync is the slower one");
         sync.await.expect("sync directory");
@@ -169,9 +165,7 @@ fn a_directory_sync_covers_only_changes_completed_before_it_began() {
 
 #[test]
 fn renaming_a_directory_moves_its_contents() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let disk = sim.disk();
+    simulate(async |_, disk| {
         for dir in ["/d", "/d/e", "/trash"] {
             disk.create_dir(Path::new(dir)).await.expect("create directory");
         }

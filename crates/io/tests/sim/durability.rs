@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::pin::pin;
 
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{BLOCK, Disk, File, IoOp};
 
 use super::{
     DSYNC, WRITE, contents_after_power_cuts, create, create_durable_file,
-    distinct_lengths_and_sample_bytes, filled_buffer, open, poll_once,
+    distinct_lengths_and_sample_bytes, filled_buffer, open, poll_once, start,
 };
 
 #[test]
@@ -117,10 +116,8 @@ fn a_sync_covers_only_writes_completed_before_it_began() {
         // The second write is in flight when the sync begins, and completes before the sync does.
         sim.disk().inject(Fault::delay(std::time::Duration::from_millis(50)).of(IoOp::Sync));
         let late = file.write_at(filled_buffer(sim.disk(), 1, 3), BLOCK as u64);
-        let mut late = pin!(late);
-        assert!(poll_once(late.as_mut()).await.is_none(), "in flight");
-        let mut sync = pin!(file.sync());
-        assert!(poll_once(sync.as_mut()).await.is_none(), "in flight");
+        let late = start(late).await;
+        let mut sync = start(file.sync()).await;
         late.await.expect("write");
         assert!(poll_once(sync.as_mut()).await.is_none(), "the sync is the slower one");
         sync.await.expect("sync");
@@ -310,8 +307,7 @@ fn a_read_during_a_write_sees_each_sector_old_or_new() {
     let seen: BTreeSet<u8> = sim.run(async {
         let file = create_durable_file(sim.disk(), "/a", 2, 1).await;
         sim.disk().inject(Fault::delay(std::time::Duration::from_secs(1)).of(IoOp::Write));
-        let mut write = pin!(file.write_at(filled_buffer(sim.disk(), 1, 2), 0));
-        assert!(poll_once(write.as_mut()).await.is_none());
+        let write = start(file.write_at(filled_buffer(sim.disk(), 1, 2), 0)).await;
         let read = file.read_at(0, 2 * BLOCK).await.expect("read");
         let read = read.as_ref();
         assert!(read[..BLOCK].chunks(512).all(|s| s == [1; 512] || s == [2; 512]));
@@ -327,8 +323,7 @@ fn a_power_cut_makes_handles_stale_but_leaves_the_disk_usable() {
     let sim = Sim::new(3);
     sim.run(async {
         let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
-        let mut write = pin!(file.write_at(filled_buffer(sim.disk(), 1, 2), 0));
-        assert!(poll_once(write.as_mut()).await.is_none());
+        let write = start(file.write_at(filled_buffer(sim.disk(), 1, 2), 0)).await;
         sim.disk().power_cut(1);
         let stale = |e: corelog_io::IoError| e.source.raw_os_error() == Some(errno::ESTALE);
         assert!(stale(write.await.expect_err("in flight at the cut")));

@@ -4,14 +4,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_io::sim::{self, Fault, Sim, errno};
 use corelog_io::{BLOCK, Clock, Disk, File, IoOp, Platform, Spawn};
 
-use super::{create, create_durable_file, filled_buffer, poll_once};
+use super::{create, create_durable_file, filled_buffer, start};
 
 /// Runs `body`, which must panic, and returns the panic message.
 fn panic_message(body: impl FnOnce()) -> String {
@@ -101,10 +100,7 @@ fn a_deadlock_is_reported_with_the_waiting_tasks_and_operations() {
 fn a_dropped_timer_does_not_move_time() {
     let message = panic_message(|| {
         sim::run(1, async |platform: sim::SimPlatform| {
-            {
-                let mut day = pin!(platform.clock().sleep(Duration::from_secs(86_400)));
-                assert!(poll_once(day.as_mut()).await.is_none());
-            }
+            drop(start(platform.clock().sleep(Duration::from_secs(86_400))).await);
             pending::<()>().await;
         });
     });

@@ -1,13 +1,14 @@
 //! Fault injection, limits, direct damage to files, and contract violations.
 
 use std::path::Path;
-use std::pin::pin;
 use std::time::Duration;
 
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{BLOCK, Buf, Clock, Disk, File, IoError, IoOp, Open};
 
-use super::{DSYNC, WRITE, create, create_durable_file, filled_buffer, open, poll_once};
+use super::{
+    DSYNC, WRITE, create, create_durable_file, filled_buffer, open, poll_once, simulate, start,
+};
 
 fn errno_of<T>(result: Result<T, IoError>) -> Option<i32> {
     result.err().and_then(|e| e.source.raw_os_error())
@@ -15,9 +16,7 @@ fn errno_of<T>(result: Result<T, IoError>) -> Option<i32> {
 
 #[test]
 fn a_fault_affects_the_nth_operation_of_a_kind_on_a_path() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let disk = sim.disk();
+    simulate(async |_, disk| {
         let a = create_durable_file(disk, "/a.log", 1, 1).await;
         let b = create_durable_file(disk, "/b.log", 1, 1).await;
         let fault = disk.inject(Fault::fail(errno::EIO).of(IoOp::Read).on("a.log").from_nth(2));
@@ -34,9 +33,7 @@ fn a_fault_affects_the_nth_operation_of_a_kind_on_a_path() {
 
 #[test]
 fn a_bad_sector_fails_only_reads_that_overlap_it() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let disk = sim.disk();
+    simulate(async |_, disk| {
         let a = create_durable_file(disk, "/a.log", 1, 3).await;
         let bad = BLOCK as u64 + 7..BLOCK as u64 + 8;
         disk.inject(Fault::fail(errno::EIO).of(IoOp::Read).over(bad).for_ever());
@@ -64,9 +61,7 @@ fn only_medium_errors_on_reads_count_as_unreadable() {
 
 #[test]
 fn a_permanent_fault_applies_until_it_is_lifted() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let disk = sim.disk();
+    simulate(async |_, disk| {
         let how = Open { create_new: true, ..Open::default() };
         let full = disk.inject(Fault::fail(errno::EMFILE).of(IoOp::Open).for_ever());
         for _ in 0..3 {
@@ -99,13 +94,10 @@ fn a_failed_write_leaves_each_sector_old_or_new() {
 
 #[test]
 fn a_stalled_operation_resumes_when_the_fault_is_lifted() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let disk = sim.disk();
+    simulate(async |sim, disk| {
         let file = create_durable_file(disk, "/a", 1, 1).await;
         let stall = disk.inject(Fault::stall().of(IoOp::Sync));
-        let mut sync = pin!(file.sync());
-        assert!(poll_once(sync.as_mut()).await.is_none());
+        let mut sync = start(file.sync()).await;
         sim.clock().sleep(Duration::from_secs(3600)).await;
         assert!(poll_once(sync.as_mut()).await.is_none(), "an hour later");
         disk.lift(stall);
@@ -115,9 +107,7 @@ fn a_stalled_operation_resumes_when_the_fault_is_lifted() {
 
 #[test]
 fn lost_writes_misdirected_writes_and_bit_flips_report_success() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let disk = sim.disk();
+    simulate(async |_, disk| {
         let file = create_durable_file(disk, "/a", 4, 1).await;
         disk.inject(Fault::lose_write());
         file.write_at(filled_buffer(disk, 1, 2), 0).await.expect("reports success");
@@ -156,9 +146,7 @@ fn a_misdirected_write_succeeds_on_a_full_disk() {
 
 #[test]
 fn a_full_disk_fails_writes_part_way_and_reuses_freed_space() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let disk = sim.disk();
+    simulate(async |_, disk| {
         disk.set_capacity(4 * BLOCK as u64);
         let file = create(disk, "/a").await;
         assert!(file.allocate(5 * BLOCK as u64).await.expect_err("five blocks of four").is_full());
@@ -190,9 +178,7 @@ fn a_full_disk_fails_writes_part_way_and_reuses_freed_space() {
 
 #[test]
 fn buffer_and_open_file_limits_are_enforced() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let disk = sim.disk();
+    simulate(async |sim, disk| {
         disk.buffers().set_limit(2 * BLOCK);
         let bytes = disk.alloc(BLOCK).expect("within the limit").freeze(BLOCK);
         assert!(disk.alloc(2 * BLOCK).is_none());
@@ -202,10 +188,7 @@ fn buffer_and_open_file_limits_are_enforced() {
         drop(fresh);
         // A write's buffer stays in use until the write completes, even if its future is dropped.
         let file = create(disk, "/w").await;
-        {
-            let mut write = pin!(file.write_at(filled_buffer(disk, 2, 1), 0));
-            assert!(poll_once(write.as_mut()).await.is_none());
-        }
+        drop(start(file.write_at(filled_buffer(disk, 2, 1), 0)).await);
         assert!(disk.alloc(BLOCK).is_none());
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert!(disk.alloc(BLOCK).is_some());
@@ -223,20 +206,14 @@ fn buffer_and_open_file_limits_are_enforced() {
 
 #[test]
 fn a_cancelled_open_leaves_no_handle_or_lock() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let disk = sim.disk();
+    simulate(async |sim, disk| {
         create_durable_file(disk, "/a", 1, 1).await;
         let locked = Open { lock: true, ..WRITE };
-        {
-            let mut dropped_in_flight = pin!(disk.open(Path::new("/a"), locked));
-            assert!(poll_once(dropped_in_flight.as_mut()).await.is_none());
-        }
+        drop(start(disk.open(Path::new("/a"), locked)).await);
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert_eq!(disk.open_files(), 0);
         {
-            let mut dropped_when_done = pin!(disk.open(Path::new("/a"), locked));
-            assert!(poll_once(dropped_when_done.as_mut()).await.is_none());
+            let _dropped_when_done = start(disk.open(Path::new("/a"), locked)).await;
             sim.clock().sleep(Duration::from_secs(1)).await;
         }
         assert_eq!(disk.open_files(), 0);
@@ -246,17 +223,12 @@ fn a_cancelled_open_leaves_no_handle_or_lock() {
 
 #[test]
 fn a_lock_outlives_its_handle_while_a_write_is_in_flight() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let disk = sim.disk();
+    simulate(async |sim, disk| {
         let locked = Open { lock: true, ..WRITE };
         drop(create_durable_file(disk, "/a", 1, 1).await);
         let file = open(disk, "/a", locked).await;
         disk.inject(Fault::delay(Duration::from_secs(1)).of(IoOp::Write));
-        {
-            let mut write = pin!(file.write_at(filled_buffer(disk, 1, 2), 0));
-            assert!(poll_once(write.as_mut()).await.is_none());
-        }
+        drop(start(file.write_at(filled_buffer(disk, 1, 2), 0)).await);
         drop(file);
         let refused = disk.open(Path::new("/a"), locked).await.err().expect("still locked");
         assert_eq!(refused.op, IoOp::Lock);
@@ -311,9 +283,7 @@ fn files_created_damaged_or_deleted_by_test_helpers_stay_so_after_a_power_cut() 
 
 #[test]
 fn the_trace_records_submissions_and_completions_in_order() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let disk = sim.disk();
+    simulate(async |_, disk| {
         let file = create_durable_file(disk, "/a", 1, 1).await;
         disk.rename(Path::new("/a"), Path::new("/b")).await.expect("rename");
         let dsync = open(disk, "/b", DSYNC).await;
@@ -330,8 +300,7 @@ fn the_trace_records_submissions_and_completions_in_order() {
         assert!(trace[6].dsync);
         assert_eq!((disk.count(Write), disk.bytes(Write)), (2, 2 * BLOCK as u64));
         disk.clear_trace();
-        let mut sync = pin!(file.sync());
-        assert!(poll_once(sync.as_mut()).await.is_none());
+        let sync = start(file.sync()).await;
         assert_eq!((disk.trace().len(), disk.trace()[0].ended), (1, None));
         sync.await.expect("sync");
         assert!(disk.trace()[0].ended.is_some());
@@ -364,12 +333,11 @@ fn contract_violations_panic_with_a_description() {
     let message = violation_message(async |sim| {
         let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
         let other = open(sim.disk(), "/a", DSYNC).await;
-        let mut first = pin!(file.write_at(filled_buffer(sim.disk(), 2, 2), 0));
-        assert!(poll_once(first.as_mut()).await.is_none());
+        let _first = start(file.write_at(filled_buffer(sim.disk(), 2, 2), 0)).await;
         // An adjacent write is allowed, but an overlapping write is not, even through another
         // handle.
-        let mut beside = pin!(other.write_at(filled_buffer(sim.disk(), 1, 2), 2 * BLOCK as u64));
-        assert!(poll_once(beside.as_mut()).await.is_none());
+        let _beside =
+            start(other.write_at(filled_buffer(sim.disk(), 1, 2), 2 * BLOCK as u64)).await;
         let _ = other.write_at(filled_buffer(sim.disk(), 1, 2), BLOCK as u64).await;
     });
     assert!(message.contains("while one of 8192 bytes at 0 is in flight"), "{message}");
@@ -381,17 +349,13 @@ fn contract_violations_panic_with_a_description() {
     assert!(message.contains("opened for reading"), "{message}");
     let message = violation_message(async |sim| {
         let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
-        {
-            let mut write = pin!(file.write_at(filled_buffer(sim.disk(), 1, 2), 0));
-            assert!(poll_once(write.as_mut()).await.is_none());
-        }
+        drop(start(file.write_at(filled_buffer(sim.disk(), 1, 2), 0)).await);
         let _ = file.close().await;
     });
     assert!(message.contains("closed with 1 operations in flight"), "{message}");
     let message = violation_message(async |sim| {
         let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
-        let mut write = pin!(file.write_at(filled_buffer(sim.disk(), 2, 2), 0));
-        assert!(poll_once(write.as_mut()).await.is_none());
+        let _write = start(file.write_at(filled_buffer(sim.disk(), 2, 2), 0)).await;
         let _ = file.set_len(0).await;
     });
     assert!(message.contains("cut to 0 bytes while a write at 0"), "{message}");

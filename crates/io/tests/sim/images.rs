@@ -1,12 +1,11 @@
 //! Disk images of many possible power cuts, taken during one run.
 
 use std::collections::BTreeSet;
-use std::pin::pin;
 
 use corelog_io::sim::{Fault, Sim};
 use corelog_io::{BLOCK, Disk, File, IoOp};
 
-use super::{create, create_durable_file, filled_buffer, open, poll_once};
+use super::{create, create_durable_file, filled_buffer, open, start};
 
 #[test]
 fn disk_images_show_each_power_cut_outcome_without_affecting_the_running_simulation() {
@@ -15,8 +14,7 @@ fn disk_images_show_each_power_cut_outcome_without_affecting_the_running_simulat
         let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
         create(sim.disk(), "/b").await;
         sim.disk().inject(Fault::delay(std::time::Duration::from_secs(1)).of(IoOp::Write));
-        let mut write = pin!(file.write_at(filled_buffer(sim.disk(), 1, 2), 0));
-        assert!(poll_once(write.as_mut()).await.is_none());
+        let write = start(file.write_at(filled_buffer(sim.disk(), 1, 2), 0)).await;
         let mut seen = BTreeSet::new();
         for seed in 0..200 {
             let image = sim.disk().image_of_power_cut(seed);

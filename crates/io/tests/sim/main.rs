@@ -44,7 +44,7 @@ async fn create_durable_file(disk: &SimDisk, path: &str, blocks: usize, fill: u8
 
 const WRITE: Open =
     Open { write: true, create_new: false, dsync: false, lock: false, short: false };
-const DSYNC: Open = Open { write: true, create_new: false, dsync: true, lock: false, short: false };
+const DSYNC: Open = Open { dsync: true, ..WRITE };
 
 /// Polls `future` once, and returns `None` if it is still pending.
 async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::Output> {
@@ -53,6 +53,19 @@ async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::Output> {
         Poll::Pending => Poll::Ready(None),
     })
     .await
+}
+
+/// Polls `future` once, which must leave it in flight, and returns it.
+async fn start<F: Future>(future: F) -> Pin<Box<F>> {
+    let mut future = Box::pin(future);
+    assert!(poll_once(future.as_mut()).await.is_none(), "it is not in flight");
+    future
+}
+
+/// Runs `body` in a new simulation.
+fn simulate(body: impl AsyncFnOnce(&Sim, &SimDisk)) {
+    let sim = Sim::new(1);
+    sim.run(body(&sim, sim.disk()));
 }
 
 /// The contents of a file after `body` and a power cut, for each of 200 seeds; `None` where the
