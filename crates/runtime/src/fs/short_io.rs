@@ -120,32 +120,19 @@ fn is_interruption(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
-    use std::future::Future;
-    use std::pin::pin;
-    use std::task::{Context, Poll, Waker};
 
+    use futures_lite::future::block_on;
+
+    use super::FullReadData::{Concatenated, FromOneCall};
     use super::*;
 
-    const BLOCK_LEN: usize = BLOCK;
-
-    fn poll_to_ready<T>(future: impl Future<Output = T>) -> T {
-        match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(done) => done,
-            Poll::Pending => panic!("nothing here waits"),
-        }
-    }
-
-    fn error_from_errno(number: i32) -> io::Error {
-        io::Error::from_raw_os_error(number)
-    }
-
     fn file_contents(len: usize) -> Vec<u8> {
-        (0..len).map(|at| (at / BLOCK_LEN) as u8).collect()
+        (0..len).map(|at| (at / BLOCK) as u8).collect()
     }
 
     /// Reads `[0, len)` of a file of `size` bytes. Each call returns at most the next entry of
     /// `limits`, where 0 means an interruption. Returns the number of calls and the bytes.
-    fn read_scripted_and_count_calls(
+    fn read_scripted(
         size: usize,
         len: usize,
         limits: &[usize],
@@ -157,113 +144,54 @@ mod tests {
             let limit = limits.get(*calls.borrow()).copied();
             *calls.borrow_mut() += 1;
             if limit == Some(0) {
-                return Err(error_from_errno(libc::EINTR));
+                return Err(io::Error::from_raw_os_error(libc::EINTR));
             }
             let from = (at as usize).min(size);
             let to = (from + len.min(limit.unwrap_or(len))).min(size);
             Ok(file[from..to].to_vec())
         };
-        let whole = poll_to_ready(read_all(0, len, known, async || Ok(size as u64), once))
-            .expect("it reads");
+        let whole =
+            block_on(read_all(0, len, known, async || Ok(size as u64), once)).expect("it reads");
         (calls.take(), whole)
     }
 
     #[test]
     fn read_all_completes_short_and_interrupted_reads() {
-        let f = file_contents(9 * BLOCK_LEN);
-        type ShortReadCase = (usize, usize, &'static [usize], usize, FullReadData<Vec<u8>>);
-        let cases: [ShortReadCase; 10] = [
+        // Each row has the file's size, the length to read, the limits of the calls, the expected
+        // number of calls, and whether the first call returns all the bytes.
+        let cases: [(usize, usize, &[usize], usize, bool); 10] = [
             // One call returns everything.
-            (
-                9 * BLOCK_LEN,
-                4 * BLOCK_LEN,
-                &[],
-                1,
-                FullReadData::FromOneCall(f[..4 * BLOCK_LEN].to_vec()),
-            ),
+            (9 * BLOCK, 4 * BLOCK, &[], 1, true),
             // A second call confirms the end of the file, wherever it is.
-            (
-                2 * BLOCK_LEN + 7,
-                4 * BLOCK_LEN,
-                &[],
-                2,
-                FullReadData::FromOneCall(f[..2 * BLOCK_LEN + 7].to_vec()),
-            ),
-            (
-                2 * BLOCK_LEN,
-                4 * BLOCK_LEN,
-                &[],
-                2,
-                FullReadData::FromOneCall(f[..2 * BLOCK_LEN].to_vec()),
-            ),
-            (0, 4 * BLOCK_LEN, &[], 2, FullReadData::FromOneCall(vec![])),
+            (2 * BLOCK + 7, 4 * BLOCK, &[], 2, true),
+            (2 * BLOCK, 4 * BLOCK, &[], 2, true),
+            (0, 4 * BLOCK, &[], 2, true),
             // One short read, then two short reads, at block boundaries.
-            (
-                9 * BLOCK_LEN,
-                4 * BLOCK_LEN,
-                &[BLOCK_LEN],
-                2,
-                FullReadData::Concatenated(f[..4 * BLOCK_LEN].to_vec()),
-            ),
-            (
-                9 * BLOCK_LEN,
-                8 * BLOCK_LEN,
-                &[BLOCK_LEN, 3 * BLOCK_LEN],
-                3,
-                FullReadData::Concatenated(f[..8 * BLOCK_LEN].to_vec()),
-            ),
+            (9 * BLOCK, 4 * BLOCK, &[BLOCK], 2, false),
+            (9 * BLOCK, 8 * BLOCK, &[BLOCK, 3 * BLOCK], 3, false),
             // Short reads inside a block, which look like the end of the file, and short reads near
             // the real end.
-            (
-                9 * BLOCK_LEN,
-                4 * BLOCK_LEN,
-                &[BLOCK_LEN + 512],
-                2,
-                FullReadData::Concatenated(f[..4 * BLOCK_LEN].to_vec()),
-            ),
-            (
-                4 * BLOCK_LEN + 9,
-                8 * BLOCK_LEN,
-                &[7, BLOCK_LEN + 7, BLOCK_LEN - 1],
-                5,
-                FullReadData::Concatenated(f[..4 * BLOCK_LEN + 9].to_vec()),
-            ),
-            (
-                4 * BLOCK_LEN + 9,
-                8 * BLOCK_LEN,
-                &[BLOCK_LEN],
-                3,
-                FullReadData::Concatenated(f[..4 * BLOCK_LEN + 9].to_vec()),
-            ),
+            (9 * BLOCK, 4 * BLOCK, &[BLOCK + 512], 2, false),
+            (4 * BLOCK + 9, 8 * BLOCK, &[7, BLOCK + 7, BLOCK - 1], 5, false),
+            (4 * BLOCK + 9, 8 * BLOCK, &[BLOCK], 3, false),
             // Interrupted before the first read and between reads.
-            (
-                9 * BLOCK_LEN,
-                4 * BLOCK_LEN,
-                &[0, BLOCK_LEN, 0],
-                4,
-                FullReadData::Concatenated(f[..4 * BLOCK_LEN].to_vec()),
-            ),
+            (9 * BLOCK, 4 * BLOCK, &[0, BLOCK, 0], 4, false),
         ];
-        for (size, len, limits, calls, want) in cases {
-            assert_eq!(
-                read_scripted_and_count_calls(size, len, limits, None),
-                (calls, want),
-                "{size} {len} {limits:?}"
-            );
+        for (size, len, limits, calls, is_one_piece) in cases {
+            let bytes = file_contents(size.min(len));
+            let want = if is_one_piece { FromOneCall(bytes) } else { Concatenated(bytes) };
+            let read = read_scripted(size, len, limits, None);
+            assert_eq!(read, (calls, want), "{size} {len} {limits:?}");
         }
     }
 
     #[test]
     fn many_short_reads_are_not_mistaken_for_the_end_of_the_file() {
         let blocks = IO_ATTEMPTS_MAX + 2;
-        let (calls, bytes) = read_scripted_and_count_calls(
-            blocks * BLOCK_LEN,
-            blocks * BLOCK_LEN,
-            &vec![BLOCK_LEN; blocks],
-            None,
-        );
+        let (calls, bytes) =
+            read_scripted(blocks * BLOCK, blocks * BLOCK, &vec![BLOCK; blocks], None);
         assert_eq!(calls, blocks);
-        assert!(bytes == FullReadData::Concatenated(file_contents(blocks * BLOCK_LEN)));
+        assert!(bytes == Concatenated(file_contents(blocks * BLOCK)));
     }
 
     #[test]
@@ -274,33 +202,33 @@ mod tests {
                 *calls.borrow_mut() += 1;
                 Ok(if *calls.borrow() > empty_reads { file_contents(619) } else { Vec::new() })
             };
-            poll_to_ready(read_all(0, BLOCK_LEN, Some(619), async || Ok(619), once))
+            block_on(read_all(0, BLOCK, Some(619), async || Ok(619), once))
         };
-        assert_eq!(read(3).expect("it reads"), FullReadData::Concatenated(file_contents(619)));
+        assert_eq!(read(3).expect("it reads"), Concatenated(file_contents(619)));
         assert_eq!(read(usize::MAX).expect_err("bounded").kind(), io::ErrorKind::UnexpectedEof);
     }
 
     #[test]
     fn a_known_file_length_saves_the_read_that_confirms_eof() {
-        let size = 2 * BLOCK_LEN + 7;
-        let known = Some(2 * BLOCK_LEN as u64 + 7);
+        let size = 2 * BLOCK + 7;
+        let known = Some(2 * BLOCK as u64 + 7);
         assert_eq!(
-            read_scripted_and_count_calls(size, 4 * BLOCK_LEN, &[], known),
-            (1, FullReadData::FromOneCall(file_contents(size)))
+            read_scripted(size, 4 * BLOCK, &[], known),
+            (1, FromOneCall(file_contents(size)))
         );
         assert_eq!(
-            read_scripted_and_count_calls(size, 4 * BLOCK_LEN, &[BLOCK_LEN + 7], known),
-            (2, FullReadData::Concatenated(file_contents(size)))
+            read_scripted(size, 4 * BLOCK, &[BLOCK + 7], known),
+            (2, Concatenated(file_contents(size)))
         );
         assert_eq!(
-            read_scripted_and_count_calls(3 * BLOCK_LEN, 4 * BLOCK_LEN, &[size + 1], known),
-            (3, FullReadData::Concatenated(file_contents(3 * BLOCK_LEN)))
+            read_scripted(3 * BLOCK, 4 * BLOCK, &[size + 1], known),
+            (3, Concatenated(file_contents(3 * BLOCK)))
         );
     }
 
     /// Writes `len` bytes. Each call returns the next entry of `responses`; after those, a call
     /// writes all remaining bytes. Returns the start offset of each call, and the result.
-    fn write_scripted_and_record_offsets(
+    fn write_scripted(
         len: usize,
         responses: &[Result<usize, i32>],
     ) -> (Vec<usize>, io::Result<()>) {
@@ -308,9 +236,9 @@ mod tests {
         let once = async |done: usize| {
             let response = responses.get(calls.borrow().len()).copied();
             calls.borrow_mut().push(done);
-            response.unwrap_or(Ok(len - done)).map_err(error_from_errno)
+            response.unwrap_or(Ok(len - done)).map_err(io::Error::from_raw_os_error)
         };
-        let result = poll_to_ready(write_all(len, once));
+        let result = block_on(write_all(len, once));
         (calls.take(), result)
     }
 
@@ -319,13 +247,13 @@ mod tests {
         type WriteResultsAndExpectedOffsets = (&'static [Result<usize, i32>], &'static [usize]);
         let cases: [WriteResultsAndExpectedOffsets; 4] = [
             (&[], &[0]),
-            (&[Ok(BLOCK_LEN)], &[0, BLOCK_LEN]),
+            (&[Ok(BLOCK)], &[0, BLOCK]),
             // A partly written block is written again from its start.
-            (&[Ok(2 * BLOCK_LEN + 512), Ok(BLOCK_LEN)], &[0, 2 * BLOCK_LEN, 3 * BLOCK_LEN]),
-            (&[Err(libc::EINTR), Ok(BLOCK_LEN), Err(libc::EAGAIN)], &[0, 0, BLOCK_LEN, BLOCK_LEN]),
+            (&[Ok(2 * BLOCK + 512), Ok(BLOCK)], &[0, 2 * BLOCK, 3 * BLOCK]),
+            (&[Err(libc::EINTR), Ok(BLOCK), Err(libc::EAGAIN)], &[0, 0, BLOCK, BLOCK]),
         ];
         for (responses, calls) in cases {
-            let (from, result) = write_scripted_and_record_offsets(4 * BLOCK_LEN, responses);
+            let (from, result) = write_scripted(4 * BLOCK, responses);
             assert_eq!(from, calls, "{responses:?}");
             result.expect("it writes");
         }
@@ -334,33 +262,26 @@ mod tests {
     #[test]
     fn a_read_or_write_fails_on_errors_or_lack_of_progress() {
         // After a short write, the next call reports the cause.
-        let (from, result) = write_scripted_and_record_offsets(
-            4 * BLOCK_LEN,
-            &[Ok(2 * BLOCK_LEN), Err(libc::ENOSPC)],
-        );
-        assert_eq!(from, [0, 2 * BLOCK_LEN]);
+        let (from, result) = write_scripted(4 * BLOCK, &[Ok(2 * BLOCK), Err(libc::ENOSPC)]);
+        assert_eq!(from, [0, 2 * BLOCK]);
         assert_eq!(result.expect_err("no space").raw_os_error(), Some(libc::ENOSPC));
-        let (_, result) =
-            write_scripted_and_record_offsets(4 * BLOCK_LEN, &[Ok(BLOCK_LEN), Ok(BLOCK_LEN - 1)]);
+        let (_, result) = write_scripted(4 * BLOCK, &[Ok(BLOCK), Ok(BLOCK - 1)]);
         assert_eq!(result.expect_err("no block").kind(), io::ErrorKind::WriteZero);
         // Retries are bounded. Both reads and writes then return the error of the last call.
-        let (from, result) =
-            write_scripted_and_record_offsets(BLOCK_LEN, &[Err(libc::EINTR); IO_ATTEMPTS_MAX]);
+        let (from, result) = write_scripted(BLOCK, &[Err(libc::EINTR); IO_ATTEMPTS_MAX]);
         assert_eq!(from.len(), IO_ATTEMPTS_MAX);
         assert_eq!(result.expect_err("interrupted").raw_os_error(), Some(libc::EINTR));
-        let (from, result) = write_scripted_and_record_offsets(
-            (IO_ATTEMPTS_MAX + 1) * BLOCK_LEN,
-            &[Ok(BLOCK_LEN); IO_ATTEMPTS_MAX],
-        );
+        let (from, result) =
+            write_scripted((IO_ATTEMPTS_MAX + 1) * BLOCK, &[Ok(BLOCK); IO_ATTEMPTS_MAX]);
         assert_eq!(from.len(), IO_ATTEMPTS_MAX);
         assert_eq!(result.expect_err("too slow").kind(), io::ErrorKind::WriteZero);
-        let once = async |_, _| Err::<Vec<u8>, _>(error_from_errno(libc::EIO));
-        let error = poll_to_ready(read_all(0, BLOCK_LEN, None, async || Ok(0), once))
-            .expect_err("an error ends it");
+        let once = async |_, _| Err::<Vec<u8>, _>(io::Error::from_raw_os_error(libc::EIO));
+        let error =
+            block_on(read_all(0, BLOCK, None, async || Ok(0), once)).expect_err("an error ends it");
         assert_eq!(error.raw_os_error(), Some(libc::EIO));
-        let once = async |_, _| Err::<Vec<u8>, _>(error_from_errno(libc::EINTR));
-        let error = poll_to_ready(read_all(0, BLOCK_LEN, None, async || Ok(0), once))
-            .expect_err("interrupted");
+        let once = async |_, _| Err::<Vec<u8>, _>(io::Error::from_raw_os_error(libc::EINTR));
+        let error =
+            block_on(read_all(0, BLOCK, None, async || Ok(0), once)).expect_err("interrupted");
         assert_eq!(error.raw_os_error(), Some(libc::EINTR));
     }
 }

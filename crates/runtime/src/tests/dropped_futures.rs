@@ -5,12 +5,9 @@ use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use corelog_io::{File, Open, Spawn};
+use corelog_io::{File, Spawn};
 
 use super::*;
-
-const CREATE: Open =
-    Open { write: true, create_new: true, dsync: false, lock: false, short: false };
 
 /// Polls `future` once to start its operation, and then drops it.
 fn poll_once_and_drop<T>(future: impl Future<Output = T>) {
@@ -46,7 +43,7 @@ fn abandoned_reads_complete_before_the_executor_is_dropped() {
     for round in 0..5 {
         run_on_shard(&format!("dropped_reads_{round}"), |platform, dir| async move {
             let disk = platform.disk();
-            let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
+            let file = create_file(disk, &dir).await;
             file.write_at(pattern_buffer(disk, MIB, 1), 0).await.expect("write");
             for at in 0..64 {
                 let len = if at % 2 == 0 { 4 * BLOCK } else { 16 * BLOCK };
@@ -65,7 +62,7 @@ fn a_shard_exits_only_after_its_writes_complete() {
         const BLOCK_COUNT: usize = 400;
         let dir = run_on_shard_with_runtime(runtime, "last_writes", |platform, dir| async move {
             let disk = platform.disk();
-            let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
+            let file = create_file(disk, &dir).await;
             for block in 0..BLOCK_COUNT {
                 poll_once_and_drop(
                     file.write_at(pattern_buffer(disk, BLOCK, block as u8), (block * BLOCK) as u64),
@@ -84,7 +81,7 @@ fn a_shard_exits_only_after_its_writes_complete() {
 fn a_dropped_read_stops_waiting_for_the_read_budget() {
     run_on_shard("dropped_wait", |platform, dir| async move {
         let disk = platform.disk();
-        let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
+        let file = create_file(disk, &dir).await;
         file.write_at(pattern_buffer(disk, 2 * MIB, 1), 0).await.expect("write");
         let half = file.read_at(0, 2 * MIB).await.expect("half of the budget");
         {
@@ -111,7 +108,7 @@ fn new_operations_are_refused_during_shutdown() {
             let last_error = Arc::clone(&last_error);
             async move {
                 let disk = platform.disk().clone();
-                let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
+                let file = create_file(&disk, &dir).await;
                 file.write_at(pattern_buffer(&disk, BLOCK, 1), 0).await.expect("write");
                 // A lease keeps the shard running for a while after the main future has ended.
                 let lent = disk.lend(&pattern_buffer(&disk, BLOCK, 2), 0..BLOCK);

@@ -1,39 +1,14 @@
-//! Tests of file I/O: round trips, reads at the end of a file, and error details.
+//! Tests of file I/O: reads at the end of a file, and error details.
 
 use corelog_io::{File, IoOp, Open};
 
 use super::*;
 
-const CREATE: Open =
-    Open { write: true, create_new: true, dsync: false, lock: false, short: false };
-const READ: Open =
-    Open { write: false, create_new: false, dsync: false, lock: false, short: false };
-
-#[test]
-fn written_data_is_read_back_unchanged() {
-    run_on_shard("round_trip", |platform, dir| async move {
-        let disk = platform.disk();
-        let path = dir.join("file");
-        let file = disk.open(&path, CREATE).await.expect("create");
-        file.write_at(pattern_buffer(disk, MIB, 1), 0).await.expect("write");
-        file.write_at(pattern_buffer(disk, BLOCK, 2), MIB as u64).await.expect("write");
-        let read = file.read_at(0, MIB).await.expect("read");
-        assert!(read.as_ref() == pattern_bytes(MIB, 1));
-        file.sync().await.expect("sync");
-        file.close().await.expect("close");
-        let file = disk.open(&path, READ).await.expect("open again");
-        let read = file.read_at(MIB as u64, BLOCK).await.expect("read");
-        assert!(read.as_ref() == pattern_bytes(BLOCK, 2));
-        assert_eq!(file.len().await.expect("length"), (MIB + BLOCK) as u64);
-        file.close().await.expect("close");
-    });
-}
-
 #[test]
 fn reads_stop_at_the_end_of_the_file() {
     run_on_shard("eof", |platform, dir| async move {
         let disk = platform.disk();
-        let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
+        let file = create_file(disk, &dir).await;
         file.write_at(pattern_buffer(disk, 2 * BLOCK, 3), 0).await.expect("write");
         // The file ends at a block boundary. Read across the end, at the end, and beyond it.
         assert_eq!(file.read_at(0, 4 * BLOCK).await.expect("read").as_ref().len(), 2 * BLOCK);
@@ -56,16 +31,17 @@ fn reads_stop_at_the_end_of_the_file() {
 fn errors_carry_the_operation_path_position_and_errno() {
     run_on_shard("errors", |platform, dir| async move {
         let disk = platform.disk();
-        let missing = disk.open(&dir.join("none"), READ).await.err().expect("it is not there");
+        let missing =
+            disk.open(&dir.join("none"), Open::default()).await.err().expect("it is not there");
         assert!(missing.is_not_found() && missing.op == IoOp::Open);
         assert_eq!(missing.path, dir.join("none"));
-        let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
+        let file = create_file(disk, &dir).await;
         let again = disk.open(&dir.join("file"), CREATE).await.err().expect("it exists");
         assert_eq!(again.source.raw_os_error(), Some(libc::EEXIST));
         file.write_at(pattern_buffer(disk, BLOCK, 0), 0).await.expect("write");
         file.close().await.expect("close");
 
-        let file = disk.open(&dir.join("file"), READ).await.expect("open");
+        let file = disk.open(&dir.join("file"), Open::default()).await.expect("open");
         let error =
             file.write_at(pattern_buffer(disk, BLOCK, 0), 4096).await.expect_err("read-only");
         assert_eq!((error.op, error.at), (IoOp::Write, Some(4096)));

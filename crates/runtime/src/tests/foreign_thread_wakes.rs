@@ -81,12 +81,11 @@ fn a_task_can_complete_while_another_thread_drops_its_waker() {
 /// completes. A double free aborts the test.
 #[test]
 fn file_operations_can_complete_while_their_thread_drops_the_waker() {
-    const CREATE: Open =
-        Open { write: true, create_new: true, dsync: false, lock: true, short: false };
     run_on_shard("foreign_files", |platform, dir| async move {
         for number in 0..50 {
             let path = dir.join(format!("file-{number}"));
-            let file = platform.disk().open(&path, CREATE).await.expect("create");
+            let file =
+                platform.disk().open(&path, Open { lock: true, ..CREATE }).await.expect("create");
             for _ in 0..20 {
                 assert_eq!(file.len().await.expect("length"), 0);
                 pause_for_file_thread(&platform).await;

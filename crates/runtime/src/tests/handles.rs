@@ -57,34 +57,16 @@ fn open_flags_are_set_on_the_descriptor_that_does_the_io() {
 /// buffered I/O, because O_DIRECT itself refuses most non-regular files.
 #[test]
 fn opening_a_fifo_or_directory_is_refused() {
-    for_each_runtime(|runtime| {
-        let dir = fresh_dir(runtime, "fifo");
-        let probed =
-            direct_io_probe::probe_buffered(&dir, |_, _| None).expect("the directory is writable");
-        let options = options(runtime, &dir, 1);
-        let main = shard_main_from(move |_, platform| {
-            let dir = dir.clone();
-            async move {
-                let fifo = dir.join("fifo");
-                let mode = rustix::fs::Mode::from_raw_mode(0o600);
-                let kind = rustix::fs::FileType::Fifo;
-                rustix::fs::mknodat(rustix::fs::CWD, &fifo, kind, mode, 0).expect("a FIFO");
-                for (path, write) in [(&fifo, false), (&fifo, true), (&dir, false)] {
-                    let open_options = Open { write, ..Open::default() };
-                    let error = platform
-                        .disk()
-                        .open(path, open_options)
-                        .await
-                        .err()
-                        .expect("it is no file");
-                    assert_eq!((error.op, &error.path), (IoOp::Open, path));
-                    assert_eq!(error.source.to_string(), "not a regular file");
-                }
-            }
-        });
-        let threads = ShardThreads::start_with_probe_result(options, usize::MAX, main, probed)
-            .expect("the runtime starts");
-        assert_eq!(threads.join(), [ShardExit::Clean]);
+    run_on_buffered_shard("fifo", |platform, dir| async move {
+        let fifo = dir.join("fifo");
+        let mode = rustix::fs::Mode::from_raw_mode(0o600);
+        rustix::fs::mkfifoat(rustix::fs::CWD, &fifo, mode).expect("a FIFO");
+        for (path, write) in [(&fifo, false), (&fifo, true), (&dir, false)] {
+            let opened = platform.disk().open(path, Open { write, ..Open::default() }).await;
+            let error = opened.err().expect("it is no file");
+            assert_eq!((error.op, &error.path), (IoOp::Open, path));
+            assert_eq!(error.source.to_string(), "not a regular file");
+        }
     });
 }
 
@@ -101,8 +83,7 @@ fn running_out_of_descriptors_is_an_error_like_any_other() {
         let disk = platform.disk();
         let mut open = Vec::new();
         let error = loop {
-            let open_options = Open { create_new: true, ..Open::default() };
-            match disk.open(&dir.join(open.len().to_string()), open_options).await {
+            match disk.open(&dir.join(open.len().to_string()), CREATE).await {
                 Ok(file) => open.push(file),
                 Err(error) => break error,
             }
@@ -115,8 +96,7 @@ fn running_out_of_descriptors_is_an_error_like_any_other() {
         first.set_len(100).await.expect("truncate");
         first.sync().await.expect("sync");
         first.close().await.expect("close");
-        let open_options = Open { create_new: true, ..Open::default() };
-        open.push(disk.open(&dir.join("again"), open_options).await.expect("there is room again"));
+        open.push(disk.open(&dir.join("again"), CREATE).await.expect("there is room again"));
         for file in open {
             file.close().await.expect("close");
         }

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Context;
 use std::time::Duration;
 
-use corelog_io::{BLOCK, Buf, Disk, IoOp, Platform};
+use corelog_io::{BLOCK, Buf, Disk, IoOp, Open, Platform};
 use corelog_testkit::per_process_dir;
 
 use super::executor::threads::{RuntimeOptions, ShardExit, ShardMain, ShardThreads};
@@ -29,9 +29,12 @@ use super::fs::disk::{MemoryLimits, RealDisk};
 use super::memory::buffer::RealBytes;
 use super::platform::RealPlatform;
 use super::runtime_selection::Runtime;
+use crate::RealFile;
 use crate::observer::IoObserver;
 
 const MIB: usize = 1 << 20;
+const CREATE: Open =
+    Open { write: true, create_new: true, dsync: false, lock: false, short: false };
 
 /// Serialises tests in which two threads race. On two cores, running them concurrently takes twice
 /// as long as running them one after another.
@@ -56,6 +59,19 @@ fn fresh_dir(runtime: Runtime, name: &str) -> PathBuf {
     let dir = per_process_dir::process_dir(&base).join(format!("{name}.{runtime}"));
     std::fs::create_dir(&dir).expect("no other test has this name");
     dir.canonicalize().expect("it was just made")
+}
+
+/// Creates a temporary directory on the file system of the target directory.
+pub(super) fn temp_dir() -> tempfile::TempDir {
+    let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tmp");
+    std::fs::create_dir_all(&base).expect("it is writable");
+    // Canonicalised, because the engine's paths contain no `..` either.
+    tempfile::tempdir_in(base.canonicalize().expect("it is there")).expect("a directory")
+}
+
+/// Creates the file `file` in `dir`.
+async fn create_file(disk: &RealDisk, dir: &Path) -> RealFile {
+    disk.open(&dir.join("file"), CREATE).await.expect("create")
 }
 
 /// Counts the operations in flight, so that the task that checks for hangs runs as it does in an engine.
@@ -150,8 +166,23 @@ where
     dir
 }
 
+/// Like `run_on_shard`, with buffered I/O.
+fn run_on_buffered_shard<F>(name: &str, test: fn(RealPlatform, PathBuf) -> F)
+where
+    F: Future<Output = ()> + 'static,
+{
+    for_each_runtime(|runtime| {
+        let dir = fresh_dir(runtime, name);
+        let probed = direct_io_probe::probe_buffered(&dir, |_, _| None).expect("it is writable");
+        let options = options(runtime, &dir, 1);
+        let main = shard_main_from(move |_, platform| test(platform, dir.clone()));
+        let threads = ShardThreads::start_with_probe_result(options, usize::MAX, main, probed);
+        assert_eq!(threads.expect("the runtime starts").join(), [ShardExit::Clean]);
+    });
+}
+
 /// Polls `future` once, and returns whether it is still pending.
-async fn is_pending(future: &mut (impl Future + Unpin)) -> bool {
+pub(super) async fn is_pending(future: &mut (impl Future + Unpin)) -> bool {
     let poll = |cx: &mut Context<'_>| Pin::new(&mut *future).poll(cx).is_pending().into();
     poll_fn(poll).await
 }

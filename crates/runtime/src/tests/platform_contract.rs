@@ -13,27 +13,8 @@ fn direct_io_satisfies_the_platform_contract() {
 /// forces this mode, because the build's file system supports O_DIRECT.
 #[test]
 fn buffered_io_satisfies_the_platform_contract() {
-    for_each_runtime(|runtime| {
-        let dir = fresh_dir(runtime, "contract_buffered");
-        let main = shard_main_from({
-            let dir = dir.clone();
-            move |_, platform| {
-                let dir = dir.clone();
-                async move {
-                    assert!(!platform.disk().is_direct());
-                    corelog_io::contract::suite(&platform, &dir).await;
-                }
-            }
-        });
-        let probed =
-            direct_io_probe::probe_buffered(&dir, |_, _| None).expect("the directory is writable");
-        let threads = ShardThreads::start_with_probe_result(
-            options(runtime, &dir, 1),
-            usize::MAX,
-            main,
-            probed,
-        )
-        .expect("the runtime starts");
-        assert_eq!(threads.join(), [ShardExit::Clean]);
+    run_on_buffered_shard("contract_buffered", |platform, dir| async move {
+        assert!(!platform.disk().is_direct());
+        corelog_io::contract::suite(&platform, &dir).await;
     });
 }

@@ -43,15 +43,10 @@ fn a_panic_in_the_main_future_ends_its_shard_with_its_io_drained() {
             let path = file.clone();
             async move {
                 if shard == 1 {
-                    let open_options = Open { create_new: true, ..Open::default() };
-                    let file = platform.disk().open(&path, open_options).await.expect("create");
+                    let file = platform.disk().open(&path, CREATE).await.expect("create");
                     let write = file.write_at(pattern_buffer(platform.disk(), MIB, 1), 0);
-                    let mut write = std::pin::pin!(write);
-                    std::future::poll_fn(|cx| {
-                        assert!(write.as_mut().poll(cx).is_pending());
-                        std::task::Poll::Ready(())
-                    })
-                    .await;
+                    let mut write = Box::pin(write);
+                    assert!(is_pending(&mut write).await);
                     panic!("in the middle of a write");
                 }
             }
@@ -75,8 +70,7 @@ fn bytes_lent_to_another_thread_stay_intact_and_are_returned() {
         });
         async move {
             let disk = platform.disk();
-            let open_options = Open { create_new: true, ..Open::default() };
-            let file = disk.open(&dir.join("file"), open_options).await.expect("create");
+            let file = create_file(disk, &dir).await;
             for round in 0..200_u8 {
                 // Lend alternately from a frozen buffer and from a read, which are the two sources
                 // of polled data.
@@ -103,8 +97,7 @@ fn bytes_lent_to_another_thread_stay_intact_and_are_returned() {
 fn a_read_waits_until_a_lease_returns_its_memory() {
     run_on_shard("lease_wait", |platform, dir| async move {
         let disk = platform.disk();
-        let open_options = Open { create_new: true, ..Open::default() };
-        let file = disk.open(&dir.join("file"), open_options).await.expect("create");
+        let file = create_file(disk, &dir).await;
         file.write_at(pattern_buffer(disk, 4 * MIB, 1), 0).await.expect("write");
         let lent = disk.lend(&file.read_at(0, 4 * MIB).await.expect("all of it"), 0..1);
         assert_eq!(disk.bytes_held().1, 4 * MIB, "nothing is left for another read");
@@ -180,8 +173,7 @@ fn no_wakeup_from_a_file_thread_is_lost() {
     for_each_runtime(|runtime| {
         let trips = if runtime == Runtime::Glommio { 20_000 } else { 2_000 };
         run_on_shard_with_runtime(runtime, "hops", move |platform, dir| async move {
-            let open_options = Open { create_new: true, ..Open::default() };
-            let file = platform.disk().open(&dir.join("file"), open_options).await.expect("create");
+            let file = create_file(platform.disk(), &dir).await;
             for _ in 0..trips {
                 assert_eq!(file.len().await.expect("length"), 0);
             }

@@ -9,13 +9,7 @@ use corelog_io::IoOp;
 use tempfile::TempDir;
 
 use super::*;
-
-fn temp_dir() -> TempDir {
-    let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tmp");
-    fs::create_dir_all(&base).expect("it is writable");
-    // Canonicalised, because the engine's paths contain no `..` either.
-    tempfile::tempdir_in(base.canonicalize().expect("it is there")).expect("a directory")
-}
+use crate::tests::temp_dir;
 
 /// Creates a directory that contains one file of five bytes.
 fn dir_with_file() -> (TempDir, FastOpenDir, PathBuf) {
@@ -50,55 +44,38 @@ const OPEN_WITH_LOCK: Open =
 #[test]
 fn a_cached_file_is_opened_and_locked_on_the_fast_path() {
     let (_dir, fast_open_dir, file) = dir_with_file();
-    let opened =
-        fast_open_dir.open_and_stat_if_path_cached(&file, OPEN_WITH_LOCK).expect("it is in memory");
-    let (fd, stat) = opened.expect("nothing is wrong with it");
+    let open = || {
+        fast_open_dir.open_and_stat_if_path_cached(&file, OPEN_WITH_LOCK).expect("it is in memory")
+    };
+    let (fd, stat) = open().expect("nothing is wrong with it");
     assert_eq!(stat.len, 5);
     let flags = rustix::fs::fcntl_getfl(&fd).expect("it is open");
     assert!(flags.contains(OFlags::DIRECT | OFlags::RDWR) && !flags.contains(OFlags::NONBLOCK));
-    let second = fast_open_dir
-        .open_and_stat_if_path_cached(&file, OPEN_WITH_LOCK)
-        .expect("it is in memory")
-        .expect_err("it is locked");
-    assert_eq!(second.op, IoOp::Lock);
+    assert_eq!(open().expect_err("it is locked").op, IoOp::Lock);
     drop(fd);
-    fast_open_dir
-        .open_and_stat_if_path_cached(&file, OPEN_WITH_LOCK)
-        .expect("it is in memory")
-        .expect("it is free again");
+    open().expect("it is free again");
 }
 
 #[test]
 fn fast_open_declines_new_files_missing_files_symlinks_and_paths_outside_its_dir() {
     let (dir, fast_open_dir, file) = dir_with_file();
-    let new = Open { create_new: true, ..OPEN_WITH_LOCK };
-    assert!(
-        fast_open_dir.open_and_stat_if_path_cached(&dir.path().join("b"), new).is_none()
-            && !dir.path().join("b").exists()
-    );
-    assert!(
-        fast_open_dir
-            .open_and_stat_if_path_cached(&dir.path().join("absent"), OPEN_WITH_LOCK)
-            .is_none()
-    );
-    let link = dir.path().join("link");
-    symlink(&file, &link).expect("it is new");
-    assert!(
-        fast_open_dir.open_and_stat_if_path_cached(&link, OPEN_WITH_LOCK).is_none(),
-        "a link to a file"
-    );
+    symlink(&file, dir.path().join("link")).expect("it is new");
     // Link into /proc, which is always a different file system and needs no disk access.
-    let out = dir.path().join("out");
-    symlink("/proc/self", &out).expect("it is new");
-    let read = Open { write: false, lock: false, ..OPEN_WITH_LOCK };
-    assert!(
-        fast_open_dir.open_and_stat_if_path_cached(&out.join("status"), read).is_none(),
-        "another file system"
-    );
-    assert!(
-        fast_open_dir.open_and_stat_if_path_cached(Path::new("/etc/passwd"), read).is_none(),
-        "elsewhere"
-    );
+    symlink("/proc/self", dir.path().join("out")).expect("it is new");
+    for (name, open_options) in [
+        ("new", Open { create_new: true, ..OPEN_WITH_LOCK }),
+        ("absent", OPEN_WITH_LOCK),
+        ("link", OPEN_WITH_LOCK),
+        ("out/status", Open::default()),
+        ("/etc/passwd", Open::default()),
+    ] {
+        let path = dir.path().join(name);
+        assert!(
+            fast_open_dir.open_and_stat_if_path_cached(&path, open_options).is_none(),
+            "{name}"
+        );
+    }
+    assert!(!dir.path().join("new").exists());
     assert!(FastOpenDir::try_new(Path::new("/proc/self")).is_none());
     assert!(FastOpenDir::try_new(&file).is_none(), "no directory");
 }

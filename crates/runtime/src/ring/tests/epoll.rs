@@ -8,10 +8,10 @@ use std::rc::Rc;
 use corelog_io::BLOCK;
 use corelog_testkit::wait::until;
 
-use super::io::{assert_round_trip, filled_buffer, open, read, temp_dir};
-use super::{park_until_woken, poll_once_and_check_ready, with_timeout, yield_until_count};
+use super::io::{adopt, assert_round_trip, filled_buffer, open, read};
+use super::{is_pending, park_until_woken, temp_dir, with_timeout, yield_until_count};
 use crate::io_thread_limits::EPOLL_POOL_THREADS_MAX;
-use crate::ring::{Executor, File, Options, loop_iterations, spawn, wait_until_readable};
+use crate::ring::{Executor, Options, loop_iterations, spawn, wait_until_readable};
 
 fn executor() -> Executor {
     let io_thread_cpus = Some(rustix::thread::sched_getaffinity(None).unwrap());
@@ -26,9 +26,9 @@ fn run_on_epoll_executor(main: impl Future<Output = ()>) {
 fn file_operations_return_the_kernels_results_and_errors() {
     let dir = temp_dir();
     run_on_epoll_executor(async {
-        assert_round_trip(&File::from_test_fd(open(&dir.path().join("a"))).unwrap()).await;
-        let full = File::from_test_fd(fs::File::create("/dev/full").unwrap().into()).unwrap();
-        let error = full.write_at(&filled_buffer(BLOCK, 1), 0, 0).await.unwrap_err();
+        assert_round_trip(&adopt(open(&dir.path().join("a")))).await;
+        let full = adopt(fs::File::create("/dev/full").unwrap());
+        let error = full.write(&filled_buffer(BLOCK, 1), 0, 0, false).await.unwrap_err();
         assert_eq!(error.raw_os_error(), Some(libc::ENOSPC));
         assert_eq!(full.fdatasync().await.unwrap_err().raw_os_error(), Some(libc::EINVAL));
     });
@@ -50,17 +50,17 @@ fn io_threads_are_bounded_and_exit_when_idle_or_at_shutdown() {
     let dir = temp_dir();
     let burst = || {
         let executor = executor();
-        let file = executor.run(async { File::from_test_fd(open(&dir.path().join("a"))).unwrap() });
+        let file = executor.run(async { adopt(open(&dir.path().join("a"))) });
         executor.run(with_timeout(async {
             let blocks: Vec<_> =
                 (0..1_000).map(|number| filled_buffer(BLOCK, number as u8)).collect();
             let mut writes: Vec<_> = blocks
                 .iter()
                 .zip(0..)
-                .map(|(it, at)| Box::pin(file.write_at(it, 0, at * 4096)))
+                .map(|(it, at)| Box::pin(file.write(it, 0, at * 4096, false)))
                 .collect();
             for write in &mut writes {
-                assert!(!poll_once_and_check_ready(write).await);
+                assert!(is_pending(write).await);
             }
             for write in writes {
                 assert_eq!(write.await.unwrap(), BLOCK);
@@ -68,7 +68,7 @@ fn io_threads_are_bounded_and_exit_when_idle_or_at_shutdown() {
             assert!((2..=EPOLL_POOL_THREADS_MAX).contains(&threads()), "{} threads", threads());
         }));
         let trickle = || {
-            let write = async { file.write_at(&filled_buffer(BLOCK, 0), 0, 0).await };
+            let write = async { file.write(&filled_buffer(BLOCK, 0), 0, 0, false).await };
             assert_eq!(executor.run(with_timeout(write)).unwrap(), BLOCK);
             threads()
         };
@@ -88,10 +88,10 @@ fn io_threads_are_bounded_and_exit_when_idle_or_at_shutdown() {
 #[test]
 fn no_completion_wakeup_is_lost() {
     run_on_epoll_executor(async {
-        let null = File::from_test_fd(fs::File::create("/dev/null").unwrap().into()).unwrap();
+        let null = adopt(fs::File::create("/dev/null").unwrap());
         let block = filled_buffer(BLOCK, 1);
         for _ in 0..20_000 {
-            assert_eq!(null.write_at(&block, 0, 0).await.unwrap(), BLOCK);
+            assert_eq!(null.write(&block, 0, 0, false).await.unwrap(), BLOCK);
         }
     });
 }

@@ -4,22 +4,17 @@
 use std::cell::Cell;
 use std::fs;
 use std::io::Write;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::rc::Rc;
 
+use super::io::adopt;
 use super::{
-    executor, executor_with_two_entry_ring, park_until_woken, wait_until_reader_is_closed,
+    executor, executor_with_two_entry_ring, park_until_woken, pipe, wait_until_reader_is_closed,
     with_timeout, yield_until_count,
 };
 use crate::ring::{
-    Buffer, Executor, File, Options, local_state, spawn, wait_until_readable, yield_now,
-    yield_until_io_polled,
+    Buffer, local_state, spawn, wait_until_readable, yield_now, yield_until_io_polled,
 };
-
-fn pipe() -> (OwnedFd, fs::File) {
-    let (reader, writer) = rustix::pipe::pipe().expect("a pipe");
-    (reader, writer.into())
-}
 
 /// Whether all descriptors of the pipe's read end are closed.
 fn is_reader_closed(mut writer: &fs::File) -> bool {
@@ -29,9 +24,7 @@ fn is_reader_closed(mut writer: &fs::File) -> bool {
 #[test]
 fn a_remote_wakeup_arrives_when_the_first_iteration_fills_the_ring() {
     // The ring has only 2 entries, and only the eventfd can wake the loop.
-    let options = Options { submission_queue_entries: 2, ..Options::default() };
-    let executor = Executor::new(options).expect("a ring");
-    executor.run(with_timeout(async {
+    executor_with_two_entry_ring(0).run(with_timeout(async {
         let (reader, _writer) = pipe();
         let waits =
             [(); 2].map(|()| Box::pin(wait_until_readable(reader.as_fd()).expect("it waits")));
@@ -64,8 +57,7 @@ fn pending_readiness_waits_do_not_block_io_and_can_be_cancelled() {
             (0..140).map(|_| wait_until_readable(silent.as_fd()).expect("it waits")).collect();
         drop(silent);
         yield_until_io_polled().await;
-        let zeros = File::from_test_fd(fs::File::open("/dev/zero").expect("it opens").into());
-        let zeros = zeros.expect("adopted");
+        let zeros = adopt(fs::File::open("/dev/zero").expect("it opens"));
         for _ in 0..100 {
             let (count, _) = zeros.read_at(Buffer::alloc(4096), 0, 4096).await;
             assert_eq!(count.expect("it reads"), 4096);

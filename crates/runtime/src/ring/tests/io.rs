@@ -9,20 +9,18 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use corelog_io::BLOCK;
-use tempfile::TempDir;
 
 use super::{
-    executor_with_registered_pool, executor_with_two_entry_ring, poll_once_and_check_ready,
-    run_on_new_executor, spawn_joinable, wait_until_reader_is_closed, with_timeout,
+    executor_with_registered_pool, executor_with_two_entry_ring, is_pending, pipe,
+    run_on_new_executor, spawn_joinable, temp_dir, wait_until_reader_is_closed, with_timeout,
     yield_until_count,
 };
 use crate::Polling;
 use crate::ring::{Buffer, Executor, File, Options, spawn, yield_until_io_polled};
 
-pub(super) fn temp_dir() -> TempDir {
-    let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tmp/ring");
-    fs::create_dir_all(&base).expect("the target directory is writable");
-    tempfile::tempdir_in(base).expect("a directory")
+/// Hands `fd` to this thread's executor.
+pub(super) fn adopt(fd: impl Into<OwnedFd>) -> File {
+    File::from_fd(fd.into(), 0).expect("this thread has an executor")
 }
 
 pub(super) fn open(path: &Path) -> OwnedFd {
@@ -39,10 +37,10 @@ pub(super) fn filled_buffer(len: usize, with: u8) -> Rc<Buffer> {
 
 /// Overwrites one block of `path` in an endless loop.
 pub(super) async fn write_forever(path: PathBuf) {
-    let file = File::from_test_fd(open(&path)).expect("adopted");
+    let file = adopt(open(&path));
     let block = filled_buffer(BLOCK, 1);
     loop {
-        assert_eq!(file.write_at(&block, 0, 0).await.expect("it writes"), BLOCK);
+        assert_eq!(file.write(&block, 0, 0, false).await.expect("it writes"), BLOCK);
     }
 }
 
@@ -53,7 +51,8 @@ pub(super) async fn read(file: &File, at: u64, len: usize) -> Vec<u8> {
 
 pub(super) async fn assert_round_trip(file: &File) {
     for block in 0..8 {
-        let written = file.write_at(&filled_buffer(BLOCK, block), 0, u64::from(block) * 4096).await;
+        let written =
+            file.write(&filled_buffer(BLOCK, block), 0, u64::from(block) * 4096, false).await;
         assert_eq!(written.expect("it writes"), BLOCK);
     }
     file.fdatasync().await.expect("it syncs");
@@ -62,7 +61,7 @@ pub(super) async fn assert_round_trip(file: &File) {
     }
     // Write part of a buffer, then read across and at the end of the file.
     let two = filled_buffer(2 * BLOCK, 9);
-    assert_eq!(file.write_at(&two, BLOCK, 0).await.expect("it writes"), BLOCK);
+    assert_eq!(file.write(&two, BLOCK, 0, false).await.expect("it writes"), BLOCK);
     let all = read(file, 0, 16 * BLOCK).await;
     assert_eq!((all.len(), all[0], all[BLOCK]), (8 * BLOCK, 9, 1));
     assert_eq!(read(file, 8 * 4096, BLOCK).await, [0; 0]);
@@ -77,7 +76,7 @@ fn data_round_trips_through_registered_and_unregistered_memory() {
         });
         let dir = temp_dir();
         executor.run(async {
-            let file = File::from_test_fd(open(&dir.path().join("a"))).expect("adopted");
+            let file = adopt(open(&dir.path().join("a")));
             assert_round_trip(&file).await;
             file.close().expect("it closes");
         });
@@ -88,14 +87,17 @@ fn data_round_trips_through_registered_and_unregistered_memory() {
 fn failed_operations_return_the_errno_and_the_read_buffer() {
     run_on_new_executor(async {
         let dir = temp_dir();
-        let file = File::from_test_fd(open(&dir.path().join("a"))).expect("adopted");
-        assert_eq!(file.write_at(&filled_buffer(BLOCK, 1), 0, 0).await.expect("it writes"), BLOCK);
+        let file = adopt(open(&dir.path().join("a")));
+        assert_eq!(
+            file.write(&filled_buffer(BLOCK, 1), 0, 0, false).await.expect("it writes"),
+            BLOCK
+        );
         let (result, buffer) = file.read_at(Buffer::alloc(BLOCK), 7, BLOCK).await;
         assert_eq!(result.expect_err("not aligned").raw_os_error(), Some(libc::EINVAL));
         assert_eq!(buffer.len(), BLOCK);
         let read_only = fs::File::open(dir.path().join("a")).expect("it opens");
-        let file = File::from_test_fd(read_only.into()).expect("adopted");
-        let error = file.write_at(&filled_buffer(BLOCK, 1), 0, 0).await.expect_err("read only");
+        let file = adopt(read_only);
+        let error = file.write(&filled_buffer(BLOCK, 1), 0, 0, false).await.expect_err("read only");
         assert_eq!(error.raw_os_error(), Some(libc::EBADF));
     });
 }
@@ -104,8 +106,8 @@ fn failed_operations_return_the_errno_and_the_read_buffer() {
 fn a_write_to_a_full_disk_returns_enospc() {
     run_on_new_executor(async {
         let full = fs::OpenOptions::new().write(true).open("/dev/full").expect("it opens");
-        let file = File::from_test_fd(full.into()).expect("adopted");
-        let error = file.write_at(&filled_buffer(BLOCK, 1), 0, 0).await.expect_err("full");
+        let file = adopt(full);
+        let error = file.write(&filled_buffer(BLOCK, 1), 0, 0, false).await.expect_err("full");
         assert_eq!(error.raw_os_error(), Some(libc::ENOSPC));
     });
 }
@@ -118,12 +120,13 @@ fn operations_beyond_the_ring_capacity_all_complete() {
         let dir = temp_dir();
         let executor = executor_with_two_entry_ring(pool);
         executor.run(async {
-            let file = Rc::new(File::from_test_fd(open(&dir.path().join("a"))).expect("adopted"));
+            let file = Rc::new(adopt(open(&dir.path().join("a"))));
             let write = |block: u64| {
                 let file = Rc::clone(&file);
                 spawn_joinable(async move {
-                    let written =
-                        file.write_at(&filled_buffer(BLOCK, block as u8), 0, block * 4096).await;
+                    let written = file
+                        .write(&filled_buffer(BLOCK, block as u8), 0, block * 4096, false)
+                        .await;
                     assert_eq!(written.expect("it writes"), BLOCK);
                 })
             };
@@ -137,17 +140,6 @@ fn operations_beyond_the_ring_capacity_all_complete() {
     }
 }
 
-/// A pipe, whose reads stay pending until something is written.
-struct Pipe {
-    reader: File,
-    writer: fs::File,
-}
-
-fn pipe() -> Pipe {
-    let (reader, writer) = rustix::pipe::pipe().expect("a pipe");
-    Pipe { reader: File::from_test_fd(reader).expect("adopted"), writer: writer.into() }
-}
-
 #[test]
 fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
     let executor = executor_with_registered_pool(Options {
@@ -156,8 +148,8 @@ fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
         ..Options::default()
     });
     executor.run(with_timeout(async {
-        let Pipe { reader, mut writer } = pipe();
-        let reader = Rc::new(reader);
+        let (reader, mut writer) = pipe();
+        let reader = Rc::new(adopt(reader));
         let mut reads: Vec<_> = (0..16)
             .map(|_| {
                 let reader = Rc::clone(&reader);
@@ -165,7 +157,7 @@ fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
             })
             .collect();
         for read in &mut reads {
-            assert!(!poll_once_and_check_ready(read).await);
+            assert!(is_pending(read).await);
         }
         // Submit the reads, including those that did not fit into the submission queue.
         yield_until_io_polled().await;
@@ -192,8 +184,8 @@ fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
 fn a_pending_read_is_cancelled_when_the_executor_is_dropped() {
     let executor = executor_with_two_entry_ring(1 << 20);
     let writer = executor.run(async {
-        let Pipe { reader, writer } = pipe();
-        let reader = Rc::new(reader);
+        let (reader, writer) = pipe();
+        let reader = Rc::new(adopt(reader));
         // These are more reads than the ring holds, so some wait in its overflow queue.
         for _ in 0..100 {
             let reader = Rc::clone(&reader);
@@ -215,10 +207,10 @@ fn a_write_completes_after_its_future_is_dropped() {
     let dir = temp_dir();
     let path = dir.path().join("a");
     run_on_new_executor(async {
-        let file = File::from_test_fd(open(&path)).expect("adopted");
+        let file = adopt(open(&path));
         let bytes = filled_buffer(1 << 20, 5);
-        let mut write = Box::pin(file.write_at(&bytes, 0, 0));
-        assert!(!poll_once_and_check_ready(&mut write).await);
+        let mut write = Box::pin(file.write(&bytes, 0, 0, false));
+        assert!(is_pending(&mut write).await);
         drop(write);
         assert_eq!(Rc::strong_count(&bytes), 2, "the operation holds the bytes");
         drop(bytes);
@@ -232,19 +224,17 @@ fn a_file_stays_open_until_its_last_operation_completes() {
     run_on_new_executor(async {
         let fd = open(&dir.path().join("a"));
         let number = fd.as_raw_fd();
-        let file = File::from_test_fd(fd).expect("adopted");
+        let file = adopt(fd);
         assert_eq!(file.as_fd().as_raw_fd(), number);
         let bytes = filled_buffer(BLOCK, 1);
-        let mut write = Box::pin(file.write_at(&bytes, 0, 0));
-        assert!(!poll_once_and_check_ready(&mut write).await);
+        let mut write = Box::pin(file.write(&bytes, 0, 0, false));
+        assert!(is_pending(&mut write).await);
         drop(write);
         file.close().expect("the write closes it");
         let path = format!("/proc/self/fd/{number}");
         let target = fs::read_link(&path).expect("open as long as the write");
-        let ended = Cell::new(false);
-        while !ended.get() {
+        while Rc::strong_count(&bytes) > 1 {
             yield_until_io_polled().await;
-            ended.set(Rc::strong_count(&bytes) == 1);
         }
         assert_ne!(fs::read_link(&path).ok(), Some(target), "it is open still");
     });
@@ -265,7 +255,7 @@ fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
         ..Options::default()
     })
     .run(async {
-        let file = File::from_test_fd(open(&dir.path().join("a"))).expect("adopted");
+        let file = adopt(open(&dir.path().join("a")));
         let mut held = Vec::new();
         for number in 0..10 {
             let buffer = filled_buffer(MIB, number);
@@ -273,7 +263,7 @@ fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
                 buffer.memory().registered_buffer_index(),
                 Some(u16::from(number / 2)).filter(|index| *index < chunks)
             );
-            assert_eq!(file.write_at(&buffer, 0, 0).await.expect("it writes"), MIB);
+            assert_eq!(file.write(&buffer, 0, 0, false).await.expect("it writes"), MIB);
             assert!(read(&file, 0, MIB).await == buffer.as_bytes());
             held.push(buffer);
         }
@@ -290,17 +280,16 @@ fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
 fn files_and_buffers_may_safely_outlive_their_executor() {
     let dir = temp_dir();
     let executor = executor_with_two_entry_ring(1 << 20);
-    let (file, bytes) = executor.run(async {
-        (File::from_test_fd(open(&dir.path().join("a"))).expect("adopted"), filled_buffer(BLOCK, 3))
-    });
+    let (file, bytes) =
+        executor.run(async { (adopt(open(&dir.path().join("a"))), filled_buffer(BLOCK, 3)) });
     drop(executor);
     assert_eq!(bytes.as_bytes(), [3; BLOCK]);
     run_on_new_executor(async {
         // The file belongs to the dropped executor, not to this new one.
-        let error = file.write_at(&bytes, 0, 0).await.expect_err("its executor is gone");
+        let error = file.write(&bytes, 0, 0, false).await.expect_err("its executor is gone");
         assert!(error.to_string().contains("ended"), "{error}");
     });
-    assert!(File::from_test_fd(open(&dir.path().join("b"))).is_err(), "no executor on this thread");
+    assert!(File::from_fd(open(&dir.path().join("b")), 0).is_err(), "no executor on this thread");
 }
 
 #[test]
@@ -311,12 +300,12 @@ fn a_write_needs_one_syscall_or_up_to_two_with_hybrid_polling() {
             Options { polling: Polling { hybrid, ..Polling::default() }, ..Options::default() };
         let executor = Executor::new(options).expect("a ring");
         let path = dir.path().join("a");
-        let file = executor.run(async { File::from_test_fd(open(&path)).expect("adopted") });
+        let file = executor.run(async { adopt(open(&path)) });
         let before = executor.io_uring_enter_count();
         executor.run(async {
             let bytes = filled_buffer(BLOCK, 1);
             for _ in 0..100 {
-                assert_eq!(file.write_at(&bytes, 0, 0).await.expect("it writes"), BLOCK);
+                assert_eq!(file.write(&bytes, 0, 0, false).await.expect("it writes"), BLOCK);
             }
         });
         let calls = executor.io_uring_enter_count() - before;
@@ -333,28 +322,13 @@ fn io_makes_progress_while_another_task_is_always_ready() {
         let file = open(&dir.path().join("a"));
         let theirs = Rc::clone(&ended);
         spawn(async move {
-            let file = File::from_test_fd(file).expect("adopted");
+            let file = adopt(file);
             let bytes = filled_buffer(BLOCK, 1);
             for _ in 0..100 {
-                assert_eq!(file.write_at(&bytes, 0, 0).await.expect("it writes"), BLOCK);
+                assert_eq!(file.write(&bytes, 0, 0, false).await.expect("it writes"), BLOCK);
                 theirs.set(theirs.get() + 1);
             }
         });
         yield_until_count(&ended, 100).await;
     });
-}
-
-impl File {
-    pub(super) fn from_test_fd(fd: std::os::fd::OwnedFd) -> std::io::Result<File> {
-        File::from_fd(fd, 0)
-    }
-
-    pub(super) async fn write_at(
-        &self,
-        bytes: &Rc<Buffer>,
-        from: usize,
-        at: u64,
-    ) -> std::io::Result<usize> {
-        self.write(bytes, from, at, false).await
-    }
 }

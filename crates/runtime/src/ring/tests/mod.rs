@@ -19,6 +19,7 @@ use std::{fs, mem, thread};
 use corelog_testkit::wait::{WAIT_TIMEOUT, poll_with_timeout, until};
 
 use super::{Executor, Options};
+use crate::tests::{is_pending, temp_dir};
 
 fn executor() -> Executor {
     Executor::new(Options::default()).expect("the tests need io_uring")
@@ -68,9 +69,10 @@ async fn yield_until_count(count: &Rc<Cell<usize>>, wanted: usize) {
     }
 }
 
-/// Polls `future` once, and returns whether it has completed.
-async fn poll_once_and_check_ready<F: Future + Unpin>(future: &mut F) -> bool {
-    poll_fn(|cx| Poll::Ready(std::pin::Pin::new(&mut *future).poll(cx).is_ready())).await
+/// Returns the ends of a new pipe, whose reads stay pending until something is written.
+fn pipe() -> (std::os::fd::OwnedFd, fs::File) {
+    let (reader, writer) = rustix::pipe::pipe().expect("a pipe");
+    (reader, writer.into())
 }
 
 /// Spawns `task`, and returns a future that waits for its end without keeping the loop busy.

@@ -5,10 +5,9 @@ use std::fs;
 use corelog_testkit::process::isolate_test_and_check_is_child;
 use rustix::process::{Resource, Rlimit, Uid, getrlimit, getuid, setrlimit};
 
-use super::io::{assert_round_trip, open, temp_dir};
-use super::{executor, with_timeout};
+use super::io::{adopt, assert_round_trip, open};
+use super::{executor, temp_dir, with_timeout};
 use crate::fs::file_system::file_system_name;
-use crate::ring::File;
 
 #[test]
 fn a_cancelled_request_is_performed_unless_it_may_have_run() {
@@ -29,9 +28,9 @@ fn a_cancelled_request_is_performed_unless_it_may_have_run() {
     setrlimit(Resource::Nproc, Rlimit { current: Some(1), ..getrlimit(Resource::Nproc) }).unwrap();
     executor.run(with_timeout(async {
         // Performing this sync would fail with EINVAL.
-        let error = File::from_test_fd(elsewhere.into()).unwrap().fdatasync().await.unwrap_err();
+        let error = adopt(elsewhere).fdatasync().await.unwrap_err();
         assert_eq!(error.raw_os_error(), Some(libc::ECANCELED));
-        let file = File::from_test_fd(on_disk).unwrap();
+        let file = adopt(on_disk);
         if is_local {
             assert_round_trip(&file).await;
         } else {

@@ -4,8 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{self, Receiver, Sender};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::task::{Poll, Waker};
 use std::thread;
 use std::time::Duration;
@@ -72,7 +71,7 @@ fn spawn_ping_pong_thread(
                 mine.increment();
             }
         };
-        let dir = super::io::temp_dir();
+        let dir = super::temp_dir();
         executor.run(async {
             if writes {
                 spawn(super::io::write_forever(dir.path().join("beside")));
@@ -236,27 +235,15 @@ fn a_busy_event_loop_receives_remote_wakeups() {
     sender.join().expect("it sends");
 }
 
-/// Spawns a thread that holds task wakers. On a signal it wakes and drops them, and returns their
-/// number.
-fn spawn_thread_holding_wakers() -> (Sender<Waker>, Sender<()>, thread::JoinHandle<usize>) {
-    let (give, wakers): (_, Receiver<Waker>) = mpsc::channel();
-    let (release, released) = mpsc::channel();
-    let thread = thread::spawn(move || {
-        released.recv().expect("the test sends the signal");
-        wakers.into_iter().map(|waker| waker.wake_by_ref()).count()
-    });
-    (give, release, thread)
-}
-
 #[test]
 fn wakers_may_outlive_their_tasks_and_their_executor() {
-    let (give, release, thread) = spawn_thread_holding_wakers();
+    let (give, wakers) = mpsc::channel::<Waker>();
     let executor = executor();
     executor.run(async {
         for number in 0..100 {
             let give = give.clone();
             spawn(poll_fn(move |cx| {
-                give.send(cx.waker().clone()).expect("the holder thread runs");
+                give.send(cx.waker().clone()).expect("the receiver exists");
                 if number % 2 == 0 { Poll::Ready(()) } else { Poll::Pending }
             }));
         }
@@ -265,7 +252,7 @@ fn wakers_may_outlive_their_tasks_and_their_executor() {
     });
     drop(executor);
     drop(give);
-    release.send(()).expect("the holder thread runs");
+    let thread = thread::spawn(move || wakers.into_iter().map(|waker| waker.wake_by_ref()).count());
     // Each task has been polled once by now, and has sent its waker.
     assert!(thread.join().expect("no panic") >= 100);
 }

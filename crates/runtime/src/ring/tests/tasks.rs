@@ -114,17 +114,11 @@ fn panics_in_tasks_and_destructors_do_not_affect_other_tasks() {
             panic!("from a destructor, on purpose");
         }
     }
-    struct PayloadThatPanicsOnDrop;
-    impl Drop for PayloadThatPanicsOnDrop {
-        fn drop(&mut self) {
-            panic!("from the payload of a panic, on purpose");
-        }
-    }
     let ended = Rc::new(Cell::new(0));
     let executor = executor();
     executor.run(async {
         spawn(async { panic!("from a task, on purpose") });
-        spawn(async { std::panic::panic_any(PayloadThatPanicsOnDrop) });
+        spawn(async { std::panic::panic_any(PanicsOnDrop) });
         spawn(async {
             let _guard = PanicsOnDrop;
             yield_now().await;

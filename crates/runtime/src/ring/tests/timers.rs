@@ -8,8 +8,7 @@ use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use super::{
-    executor, park_until_woken, poll_once_and_check_ready, run_on_new_executor, spawn_joinable,
-    yield_until_count,
+    executor, is_pending, park_until_woken, run_on_new_executor, spawn_joinable, yield_until_count,
 };
 use crate::Polling;
 use crate::ring::{Executor, Options, local_state, sleep, spawn, yield_now};
@@ -17,9 +16,7 @@ use crate::ring::{Executor, Options, local_state, sleep, spawn, yield_now};
 /// `crate::tests::timers` checks the order of longer sleeps, on every runtime.
 #[test]
 fn a_zero_length_sleep_completes_at_once() {
-    run_on_new_executor(async {
-        assert!(poll_once_and_check_ready(&mut Box::pin(sleep(Duration::ZERO))).await)
-    });
+    run_on_new_executor(async { assert!(!is_pending(&mut Box::pin(sleep(Duration::ZERO))).await) });
 }
 
 #[test]
@@ -43,13 +40,13 @@ fn a_dropped_sleep_removes_its_timer() {
     let executor = executor();
     executor.run(async {
         let mut far = Box::pin(sleep(Duration::from_secs(3600)));
-        assert!(!poll_once_and_check_ready(&mut far).await);
+        assert!(is_pending(&mut far).await);
         assert_eq!(local_state::expect_current().timers.len(), 1);
         drop(far);
         assert_eq!(local_state::expect_current().timers.len(), 0);
         // A deadline beyond the clock's range never expires, and registers no timer.
         let mut never = Box::pin(sleep(Duration::MAX));
-        assert!(!poll_once_and_check_ready(&mut never).await);
+        assert!(is_pending(&mut never).await);
         assert_eq!(local_state::expect_current().timers.len(), 0);
     });
 }
@@ -66,7 +63,7 @@ fn an_executor_drops_its_sleeping_tasks_and_a_sleep_future_can_be_dropped_after_
             drop(theirs);
         });
         yield_now().await;
-        assert!(!poll_once_and_check_ready(&mut kept).await);
+        assert!(is_pending(&mut kept).await);
     });
     drop(executor);
     assert_eq!(Rc::strong_count(&held), 1);
