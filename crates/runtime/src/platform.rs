@@ -9,22 +9,11 @@ use super::fs::disk::RealDisk;
 /// The production platform: real files, clock and tasks, on one of the runtimes.
 #[derive(Clone)]
 pub struct RealPlatform {
-    disk: RealDisk,
-    clock: RealClock,
-    spawn: RealSpawn,
+    pub(crate) disk: RealDisk,
+    pub(crate) clock: RealClock,
+    pub(crate) spawn: RealSpawn,
     /// Whether the shard may busy-poll briefly for work that it expects, before it sleeps.
     pub uses_hybrid_polling: bool,
-}
-
-impl RealPlatform {
-    pub(super) fn new(
-        disk: RealDisk,
-        clock: RealClock,
-        spawn: RealSpawn,
-        uses_hybrid_polling: bool,
-    ) -> RealPlatform {
-        RealPlatform { disk, clock, spawn, uses_hybrid_polling }
-    }
 }
 
 impl Platform for RealPlatform {

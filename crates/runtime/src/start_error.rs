@@ -12,10 +12,10 @@ use super::fs::direct_io_probe::DirectIoError;
 pub enum StartError {
     /// io_uring is missing, blocked or limited.
     #[error("{0}")]
-    Uring(#[source] UringError),
+    Uring(#[from] UringError),
     /// The O_DIRECT probe failed in the data directory.
     #[error("{0}")]
-    DirectIo(#[source] DirectIoError),
+    DirectIo(#[from] DirectIoError),
     /// The process's CPU affinity could not be read.
     #[error(
         "cannot read the CPU affinity: {error}{advice}",
@@ -55,18 +55,6 @@ pub enum StartError {
         /// How long the engine waited.
         waited: Duration,
     },
-}
-
-impl From<UringError> for StartError {
-    fn from(error: UringError) -> Self {
-        StartError::Uring(error)
-    }
-}
-
-impl From<DirectIoError> for StartError {
-    fn from(error: DirectIoError) -> Self {
-        StartError::DirectIo(error)
-    }
 }
 
 /// How glommio fails, at first and from then on, if it cannot create the ring for its probe of the

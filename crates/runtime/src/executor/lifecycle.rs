@@ -217,17 +217,13 @@ fn run_and_shut_down<E: Executor>(
         Arc::clone(&options.on_panic),
         options.before_poll,
     );
-    let platform = RealPlatform::new(
-        RealDisk::new(Rc::clone(&io)),
-        RealClock::new(
-            runtime,
-            options.clock_floor_us,
-            options.previous_run_us,
-            Arc::clone(&options.on_clock_jump),
-        ),
-        spawn.clone(),
-        options.polling.hybrid,
-    );
+    let on_jump = Arc::clone(&options.on_clock_jump);
+    let platform = RealPlatform {
+        disk: RealDisk::new(Rc::clone(&io)),
+        clock: RealClock::new(runtime, options.clock_floor_us, options.previous_run_us, on_jump),
+        spawn: spawn.clone(),
+        uses_hybrid_polling: options.polling.hybrid,
+    };
     let run_result = catch_unwind(AssertUnwindSafe(|| {
         executor.run(async {
             // `main` runs as a separate task, because other threads wake it, and that is not

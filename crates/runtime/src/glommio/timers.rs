@@ -28,7 +28,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use glommio::TaskQueueHandle;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
@@ -78,10 +77,8 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    /// Starts the timers of the current executor. They keep running across its `run` calls, until
-    /// [`Timers::stop`].
-    pub(crate) fn start(heartbeat: Arc<Heartbeat>) -> io::Result<Rc<Timers>> {
-        let timers = Rc::new(Timers {
+    fn new(heartbeat: Arc<Heartbeat>) -> io::Result<Timers> {
+        Ok(Timers {
             alarm_timerfd: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
             heartbeat_timerfd: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
             wakers_by_deadline_and_id: RefCell::default(),
@@ -91,8 +88,14 @@ impl Timers {
             task_polls_at_last_tick: Cell::new(0),
             timerfd_reader_count: Cell::new(0),
             is_stopping: Cell::new(false),
-            heartbeat: Arc::clone(&heartbeat),
-        });
+            heartbeat,
+        })
+    }
+
+    /// Starts the timers of the current executor. They keep running across its `run` calls, until
+    /// [`Timers::stop`].
+    pub(crate) fn start(heartbeat: Arc<Heartbeat>) -> io::Result<Rc<Timers>> {
+        let timers = Rc::new(Timers::new(Arc::clone(&heartbeat))?);
         // The task that the watchdog wakes. It must have no join handle, because another thread
         // wakes it.
         let asleep = poll_fn(move |cx| -> Poll<()> {
@@ -100,8 +103,7 @@ impl Timers {
             heartbeat.end_startup_wait();
             Poll::Pending
         });
-        let queued = glommio::spawn_local_into(asleep, TaskQueueHandle::default());
-        queued.expect("the default queue is always there").detach();
+        super::tasks::queue_task(asleep);
         set_timerfd(&timers.heartbeat_timerfd, BUSY_HEARTBEAT_PERIOD, BUSY_HEARTBEAT_PERIOD)?;
         CURRENT.replace(Rc::downgrade(&timers));
         for _ in 0..HEARTBEAT_TIMERFD_READER_COUNT {
@@ -301,25 +303,9 @@ impl Drop for Sleep {
 mod tests {
     use super::*;
 
-    fn unstarted_timers() -> Timers {
-        let fd = || timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC).expect("fd");
-        Timers {
-            alarm_timerfd: fd(),
-            heartbeat_timerfd: fd(),
-            wakers_by_deadline_and_id: RefCell::default(),
-            next_sleeper_id: Cell::new(0),
-            alarm_deadline: Cell::new(None),
-            heartbeat_period: Cell::new(BUSY_HEARTBEAT_PERIOD),
-            task_polls_at_last_tick: Cell::new(0),
-            timerfd_reader_count: Cell::new(0),
-            is_stopping: Cell::new(false),
-            heartbeat: Arc::default(),
-        }
-    }
-
     #[test]
     fn the_heartbeat_slows_when_idle_and_speeds_up_when_busy() {
-        let timers = unstarted_timers();
+        let timers = Timers::new(Arc::default()).unwrap();
         for tasks in 1..20 {
             timers.on_heartbeat(tasks);
         }
@@ -332,7 +318,7 @@ mod tests {
 
     #[test]
     fn the_alarm_is_set_to_the_earliest_deadline() {
-        let timers = unstarted_timers();
+        let timers = Timers::new(Arc::default()).unwrap();
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         for (number, ms) in [(0, 30), (1, 10), (2, 20)] {

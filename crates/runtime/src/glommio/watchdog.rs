@@ -8,7 +8,8 @@
 //! second, and wakes a task of any executor whose heartbeat has not advanced.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -100,20 +101,9 @@ impl Heartbeat {
 
 /// The watchdog thread for all executors of an engine. Dropping this stops the thread.
 pub(crate) struct Watchdog {
-    shared: Arc<WatchdogShared>,
+    /// Sends the thread another heartbeat to watch, or `None` to stop it.
+    sender: mpsc::Sender<Option<Arc<Heartbeat>>>,
     thread: Option<JoinHandle<()>>,
-}
-
-#[derive(Default)]
-struct WatchdogShared {
-    state: Mutex<WatchdogState>,
-    stop_signal: Condvar,
-}
-
-#[derive(Default)]
-struct WatchdogState {
-    executors: Vec<WatchedExecutor>,
-    is_stopped: bool,
 }
 
 struct WatchedExecutor {
@@ -129,52 +119,44 @@ impl Watchdog {
     /// # Errors
     /// The thread could not be spawned.
     pub(crate) fn start() -> io::Result<Watchdog> {
-        let shared = Arc::new(WatchdogShared::default());
-        let watching = Arc::clone(&shared);
-        let thread = thread::Builder::new()
-            .name("corelog-watch".to_owned())
-            .spawn(move || watching.run())?;
-        Ok(Watchdog { shared, thread: Some(thread) })
+        let (sender, receiver) = mpsc::channel();
+        let run = move || {
+            let mut executors = Vec::new();
+            loop {
+                match receiver.recv_timeout(CHECK_INTERVAL) {
+                    Ok(Some(heartbeat)) => executors.push(WatchedExecutor::new(heartbeat)),
+                    Err(RecvTimeoutError::Timeout) => {
+                        executors.iter_mut().for_each(WatchedExecutor::wake_if_stalled);
+                    }
+                    Ok(None) | Err(RecvTimeoutError::Disconnected) => return,
+                }
+            }
+        };
+        let thread = thread::Builder::new().name("corelog-watch".to_owned()).spawn(run)?;
+        Ok(Watchdog { sender, thread: Some(thread) })
     }
 
     /// Creates and starts monitoring a heartbeat for one more executor.
     pub(crate) fn add_heartbeat(&self) -> Arc<Heartbeat> {
         let heartbeat = Arc::new(Heartbeat::default());
-        let watched = WatchedExecutor {
-            heartbeat: Arc::clone(&heartbeat),
-            beats_at_last_check: 0,
-            checks_since_last_beat: 0,
-        };
-        self.shared.lock().executors.push(watched);
+        let _ = self.sender.send(Some(Arc::clone(&heartbeat)));
         heartbeat
     }
 }
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        self.shared.lock().is_stopped = true;
-        self.shared.stop_signal.notify_all();
+        let _ = self.sender.send(None);
         // Ignore the join result: a panic of the watchdog thread would not matter at shutdown.
         self.thread.take().into_iter().for_each(|thread| drop(thread.join()));
     }
 }
 
-impl WatchdogShared {
-    fn run(&self) {
-        let mut state = self.lock();
-        while !state.is_stopped {
-            state.executors.iter_mut().for_each(WatchedExecutor::wake_if_stalled);
-            let waited = self.stop_signal.wait_timeout(state, CHECK_INTERVAL);
-            state = waited.map_or_else(|poisoned| poisoned.into_inner().0, |(state, _)| state);
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WatchdogState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl WatchedExecutor {
+    fn new(heartbeat: Arc<Heartbeat>) -> WatchedExecutor {
+        WatchedExecutor { heartbeat, beats_at_last_check: 0, checks_since_last_beat: 0 }
+    }
+
     fn wake_if_stalled(&mut self) {
         let beats = self.heartbeat.beats.load(Ordering::Relaxed);
         self.checks_since_last_beat = if beats == self.beats_at_last_check {
@@ -214,7 +196,7 @@ mod tests {
         let heartbeat = Arc::new(Heartbeat::default());
         let woken = Arc::new(WakeCounter::default());
         heartbeat.set_waker(&Waker::from(Arc::clone(&woken)));
-        (WatchedExecutor { heartbeat, beats_at_last_check: 0, checks_since_last_beat: 0 }, woken)
+        (WatchedExecutor::new(heartbeat), woken)
     }
 
     #[test]

@@ -82,7 +82,9 @@ impl BufferAllocator {
     pub(crate) fn wrap_read_data(&self, data: ReadData, charge: BudgetCharge) -> RealBytes {
         let len = data.as_ref().len();
         match (self, data) {
-            _ if len == 0 => RealBytes::new(&[], BytesOwner::Empty),
+            _ if len == 0 => {
+                RealBytes { start: NonNull::dangling(), len, owner: BytesOwner::Empty }
+            }
             (_, ReadData::Glommio(result)) => {
                 let start = NonNull::from(&*result).cast();
                 let charge = Rc::new(charge);
@@ -175,10 +177,6 @@ impl RealBytes {
     fn from_buffer(shared: RuntimeBuffer, len: usize) -> RealBytes {
         let start = NonNull::from(&shared.bytes()[..len]).cast();
         RealBytes { start, len, owner: BytesOwner::RuntimeBuffer(shared) }
-    }
-
-    fn new(bytes: &'static [u8], owner: BytesOwner) -> RealBytes {
-        RealBytes { start: NonNull::from(bytes).cast(), len: bytes.len(), owner }
     }
 
     /// Returns the bytes of budget that the underlying buffer occupies.

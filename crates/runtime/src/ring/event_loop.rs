@@ -5,10 +5,9 @@
 //! the other for longer than [`TASK_TIME_PER_ITERATION`] plus one task poll.
 
 use std::cell::Cell;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::mem;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use super::local_state::{self, LocalExecutorState};
@@ -251,40 +250,19 @@ impl LocalExecutorState {
     }
 }
 
-/// Lets the tasks that are ready run first.
-pub(crate) fn yield_now() -> impl Future<Output = ()> + 'static {
-    let mut yielded = false;
-    std::future::poll_fn(move |cx| {
-        if mem::replace(&mut yielded, true) {
-            return Poll::Ready(());
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-}
-
 /// Ends the current event-loop iteration, and completes once earlier I/O is submitted and
 /// completions are reaped.
 pub(crate) fn yield_until_io_polled() -> impl Future<Output = ()> + 'static {
-    IterationEndFuture { first_poll_iteration: None }
-}
-
-struct IterationEndFuture {
-    first_poll_iteration: Option<u64>,
-}
-
-impl Future for IterationEndFuture {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+    let mut first_poll_iteration = None;
+    poll_fn(move |cx| {
         let local = local_state::expect_current();
         let iterations = local.loop_iterations.get();
-        if *self.first_poll_iteration.get_or_insert(iterations) != iterations {
+        if *first_poll_iteration.get_or_insert(iterations) != iterations {
             return Poll::Ready(());
         }
         local.iteration_end_waiters.borrow_mut().push(cx.waker().clone());
         Poll::Pending
-    }
+    })
 }
 
 /// Returns the number of event-loop iterations that this thread's executor has completed.

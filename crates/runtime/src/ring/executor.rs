@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
-use std::marker::PhantomData;
 use std::mem;
 use std::os::fd::AsRawFd;
 use std::pin::pin;
@@ -74,8 +73,6 @@ pub(crate) struct Executor {
     polling: Polling,
     /// The result of registering the pool's memory with the ring.
     pool_registration_result: io::Result<()>,
-    /// Keeps the executor on its thread.
-    _not_send: PhantomData<*const ()>,
 }
 
 impl Executor {
@@ -118,12 +115,7 @@ impl Executor {
             is_closing: Cell::new(false),
         });
         local_state::replace_current(Some(Rc::clone(&local)));
-        Ok(Executor {
-            local,
-            polling: options.polling,
-            pool_registration_result: registration,
-            _not_send: PhantomData,
-        })
+        Ok(Executor { local, polling: options.polling, pool_registration_result: registration })
     }
 
     /// Returns the type of memory pages that back the pool.

@@ -37,9 +37,10 @@ mod uring;
 mod tests;
 
 pub(super) use buffer::Buffer;
-pub(super) use event_loop::{loop_iterations, yield_now, yield_until_io_polled};
+pub(super) use event_loop::{loop_iterations, yield_until_io_polled};
 pub(super) use executor::{Executor, Options};
 pub(super) use file::File;
+pub(super) use futures_lite::future::yield_now;
 pub(super) use io_threads::IoThreads;
 pub(super) use readable::wait_until_readable;
 pub(super) use request::{FileIoRequest, FileOperation, ReadWriteArgs};
