@@ -125,7 +125,7 @@ fn journaled_batches_of_slow_partitions_are_sealed_by_age_and_uploaded() {
 #[test]
 fn the_engine_opens_serves_and_closes_with_an_unresponsive_server() {
     let fixture = Fixture::new();
-    let (engine, client) = fixture.open_and_evict("data", 5);
+    let (engine, _) = fixture.open_and_evict("data", 5);
     engine.close_blocking().unwrap();
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("s3://test?endpoint=http://{}", silent.local_addr().unwrap());

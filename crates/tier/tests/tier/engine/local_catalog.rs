@@ -98,7 +98,7 @@ fn an_outdated_local_catalog_is_not_uploaded_and_can_be_rebuilt_from_the_bucket_
     let catalog = fixture.path("data/catalog.redb");
     fixture.open("data").0.close_blocking().unwrap();
     let without_topic = fs::read(&catalog).unwrap();
-    let (engine, client) = fixture.open_and_evict("data", 5);
+    let (engine, _) = fixture.open_and_evict("data", 5);
     engine.close_blocking().unwrap();
     let without_group = fs::read(&catalog).unwrap();
     let (engine, client) = fixture.open("data");

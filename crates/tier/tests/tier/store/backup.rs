@@ -21,7 +21,7 @@ const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
 /// closed.
 fn fixture_with_evicted_messages() -> Fixture {
     let fixture = Fixture::new();
-    let (engine, client) = fixture.open_and_evict("data", 10);
+    let (engine, _) = fixture.open_and_evict("data", 10);
     engine.close_blocking().unwrap();
     fixture
 }
