@@ -1,11 +1,7 @@
 //! Appends and polls in normal operation, without crashes or I/O errors.
 
-use std::time::Duration;
-
 use crate::common::*;
-use corelog_io::sim::{Fault, Rng, Sim, run};
-use corelog_io::{Clock, IoOp, Platform};
-use corelog_storage::{Ack, From, LogConfig, SharedLimits};
+use corelog_io::sim::run;
 
 #[test]
 fn polls_return_appended_batches_byte_for_byte() {

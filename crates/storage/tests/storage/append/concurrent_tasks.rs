@@ -1,12 +1,7 @@
 //! Concurrent tasks of one partition: storing the durable mark, storing the index, sealing and
 //! closing at the same time.
 
-use std::time::Duration;
-
 use crate::common::*;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, LogConfig};
 
 #[test]
 fn the_index_is_stored_by_one_task_at_a_time() {

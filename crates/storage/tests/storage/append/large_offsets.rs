@@ -1,12 +1,7 @@
 //! Logs with large offsets, up to `u64::MAX`. These tests detect code that truncates an offset to
 //! fewer than 64 bits.
 
-use std::time::Duration;
-
 use crate::common::*;
-use corelog_io::Clock;
-use corelog_io::sim::{Rng, Sim};
-use corelog_storage::{Ack, AppendError, Appended, From, LogConfig, SharedLimits};
 
 fn dense_index_config() -> LogConfig {
     LogConfig { index_step: 4096, ..small_segment_config() }

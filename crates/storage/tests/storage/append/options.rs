@@ -1,11 +1,8 @@
 //! The log works with every valid configuration: appends of any length, segment rolls, retention, a
 //! crash and recovery (CFG-4 and CFG-5 in `known-failures.md`).
 
-use std::time::Duration;
-
 use crate::common::*;
-use corelog_io::sim::{Rng, Sim};
-use corelog_storage::{Ack, From, LogConfig, Retention, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
+use corelog_storage::{Retention, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
 const BATCH_OVERHEAD_BYTES: usize = 256 + 48;
 const SEGMENT_LEN: usize = SEGMENT_BYTES_MIN as usize;

@@ -1,11 +1,7 @@
 //! File handles, buffers and disk reads at the tail stay bounded as the amount of data grows.
 
-use std::time::Duration;
-
 use crate::common::*;
-use corelog_io::sim::{Rng, Sim};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, From, Location, LogConfig, Partition, Shared, SharedLimits};
+use corelog_storage::Partition;
 
 /// Returns a simulator whose disk holds `count` segments of one batch each.
 fn sim_with_segments(count: u64) -> Sim {

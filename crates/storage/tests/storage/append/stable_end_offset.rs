@@ -2,9 +2,6 @@
 //! advanced to it.
 
 use crate::common::*;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_storage::{Ack, From, LogConfig};
 
 #[test]
 fn the_end_offset_does_not_move_back_when_unreadable_bytes_become_readable() {

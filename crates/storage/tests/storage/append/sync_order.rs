@@ -1,11 +1,8 @@
 //! The required order of disk operations, checked against the simulated disk's trace.
 
-use std::time::Duration;
-
 use crate::common::*;
-use corelog_io::sim::{Event, Fault, Rng, Sim};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, LogConfig, MANIFEST_FILE};
+use corelog_io::sim::Event;
+use corelog_storage::MANIFEST_FILE;
 
 fn is_segment_event(event: &Event) -> bool {
     file_name(&event.path).ends_with(".log")

@@ -3,9 +3,7 @@
 
 use crate::common::*;
 use corelog_format::{Expect, Step, scan};
-use corelog_io::sim::{Rng, Sim};
 use corelog_io::{BLOCK, align_up};
-use corelog_storage::{Ack, LogConfig};
 use corelog_testkit::sampled_or_all_cases;
 
 /// Returns the position at which an external reader finds the end of the batches. Panics unless

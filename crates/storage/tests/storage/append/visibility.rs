@@ -1,11 +1,5 @@
 //! Polls see a batch when it has the level that its append requested, and so have all before it.
 
-use std::time::Duration;
-
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, From, LogConfig};
-
 use crate::common::*;
 
 async fn polled_messages(log: &Log) -> u32 {

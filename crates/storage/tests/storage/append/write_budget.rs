@@ -4,12 +4,9 @@
 use std::cell::Cell;
 use std::future::Future;
 use std::rc::Rc;
-use std::time::Duration;
 
 use crate::common::*;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, AdmittedBatch, From, Location, Shared, SharedLimits};
+use corelog_storage::AdmittedBatch;
 
 /// Returns limits that allow only one write in flight.
 fn one_write_in_flight_limits() -> SharedLimits {

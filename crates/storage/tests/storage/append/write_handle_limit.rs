@@ -5,16 +5,9 @@
 use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::time::Duration;
 
 use crate::common::*;
-use bytes::Bytes;
-use corelog_io::sim::{Fault, Rng, Sim, SimPlatform, errno};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{
-    Ack, AppendError, Appended, CloseError, From, Location, LogConfig, Notice, Observer, Shared,
-    SharedLimits,
-};
+use corelog_storage::{CloseError, Notice, Observer};
 
 fn partition_location(number: usize) -> Location {
     let dir = PathBuf::from(format!("/streams/1/topics/2/partitions/{number}"));

@@ -1,11 +1,6 @@
 //! The number, position and length of the disk writes that appends cause.
 
-use std::time::Duration;
-
 use crate::common::*;
-use corelog_io::sim::{Rng, Sim};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, LogConfig};
 
 const MIB: u64 = 1 << 20;
 

@@ -4,11 +4,8 @@
 mod zero_hash;
 
 use crate::common::*;
-use bytes::Bytes;
 use corelog_format::checksum::xxh3;
 use corelog_format::{BatchBuilder, BatchHeader, Message};
-use corelog_io::sim::{Rng, Sim};
-use corelog_storage::{Ack, Appended, From, LogConfig, SharedLimits};
 use zero_hash::{XXH3_SECRET_PREFIX, force_zero_hash};
 
 /// Bytes 32 to 47 of XXH3's secret, as two little-endian numbers.

@@ -7,15 +7,21 @@ use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use bytes::Bytes;
 use corelog_format::{
     Batch, BatchBuilder, BatchHeader, Expect, Message, Step, UnverifiedBatch, scan,
 };
-use corelog_io::sim::{Rng, Sim, SimPlatform};
 use corelog_storage::{
-    Ack, AdmittedBatch, AppendError, AppendResponder, Appended, ConsumerKey, From, Location,
-    LogConfig, OpenError, OpenReport, Partition, PollError, PollQuery, Shared, SharedLimits,
+    AdmittedBatch, AppendResponder, ConsumerKey, OpenError, OpenReport, Partition, PollQuery,
 };
+
+// What nearly every test needs.
+pub use bytes::Bytes;
+pub use corelog_io::sim::{Fault, Rng, Sim, SimPlatform, errno};
+pub use corelog_io::{Clock, IoOp, Platform, Spawn};
+pub use corelog_storage::{
+    Ack, AppendError, Appended, From, Location, LogConfig, PollError, Shared, SharedLimits,
+};
+pub use std::time::Duration;
 
 /// All tests use this type, because a partition is compiled again for each type of reply.
 pub type Log = Partition<SimPlatform, AppendReply>;

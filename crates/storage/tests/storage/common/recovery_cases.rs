@@ -3,11 +3,9 @@
 
 use std::ops::RangeInclusive;
 
-use bytes::Bytes;
 use corelog_format::{Manifest, Mark, SLOT_LEN};
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Image, Sim, errno};
-use corelog_storage::{Ack, AppendError, From, MANIFEST_FILE, OpenDamage, PollError};
+use corelog_io::sim::Image;
+use corelog_storage::{MANIFEST_FILE, OpenDamage};
 
 use super::*;
 

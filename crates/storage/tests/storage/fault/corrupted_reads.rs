@@ -1,8 +1,7 @@
 //! One read returns wrong bytes although the file is intact. No data is lost, whichever read is
 //! affected.
 
-use corelog_io::sim::{Fault, Rng, Sim};
-use corelog_storage::{Ack, From, OnGap, Policy};
+use corelog_storage::{OnGap, Policy};
 
 use crate::common::*;
 

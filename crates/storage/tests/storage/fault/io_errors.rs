@@ -1,12 +1,8 @@
 //! An I/O error is returned to the caller, remembered by its partition, and affects no other
 //! partition. No acknowledged data is lost.
 
-use std::time::Duration;
-
 use crate::common::*;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, AdmittedBatch, AppendError, From, LogConfig, Shared, SharedLimits};
+use corelog_storage::AdmittedBatch;
 
 fn expect_error(reply: &AppendReply) -> AppendError {
     reply.get().expect("answered").expect_err("refused")

@@ -4,12 +4,9 @@
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
-use std::time::Duration;
 
 use crate::common::*;
-use corelog_io::sim::{Fault, Sim};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, AdmittedBatch, AppendError, CloseError, Shared, SharedLimits};
+use corelog_storage::{AdmittedBatch, CloseError};
 
 async fn open_partition(sim: &Sim) -> Log {
     let shared = Shared::new(sim.platform().clone(), SharedLimits::default());

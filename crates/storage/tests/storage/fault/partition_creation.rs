@@ -2,9 +2,7 @@
 //! its acknowledged appends are durable.
 
 use crate::common::*;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_storage::{Ack, LogConfig, OpenError};
+use corelog_storage::OpenError;
 
 /// Creates a partition with the `nth` operation failing. Returns whether the fault was hit, and the
 /// result.

@@ -1,9 +1,6 @@
 //! Failed reads. An I/O error is never reported as "no such offset" or "end of log".
 
 use crate::common::*;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_storage::{Ack, Appended, From, LogConfig, PollError, SharedLimits};
 
 /// Opens a log and fills several segments with batches of one message each.
 async fn uncached_multi_segment_log(sim: &Sim) -> (Log, LogModel) {

@@ -2,12 +2,7 @@
 //! use an offset, and work again without reopening once the shortage ends.
 
 use crate::common::*;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_storage::{
-    Ack, AppendError, CloseError, From, Location, LogConfig, OffsetError, OpenError, PollError,
-    Shared, SharedLimits,
-};
+use corelog_storage::{CloseError, OffsetError, OpenError};
 
 fn append_error(reply: &AppendReply) -> Option<AppendError> {
     reply.get().expect("answered").err()

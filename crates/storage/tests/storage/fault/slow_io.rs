@@ -1,11 +1,6 @@
 //! Slow or hung I/O, and a durable mark that cannot be stored. Neither blocks unrelated work.
 
-use std::time::Duration;
-
 use crate::common::*;
-use corelog_io::sim::{Fault, Rng, Sim, SimPlatform, errno};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, AppendError, From, Location, LogConfig, Shared, SharedLimits};
 
 async fn open_named_partition(shared: &Shared<SimPlatform>, name: &str, config: LogConfig) -> Log {
     let place = Location { dir: default_location().dir.with_file_name(name), ..default_location() };

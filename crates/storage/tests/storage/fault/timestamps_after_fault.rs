@@ -1,9 +1,6 @@
 //! Timestamps are never reused within a process, even those of batches that were lost to a fault.
 
 use crate::common::*;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_storage::{Ack, From, LogConfig, PollError};
 
 #[test]
 fn timestamps_of_batches_lost_to_a_fault_are_not_reused() {

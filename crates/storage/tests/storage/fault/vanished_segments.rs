@@ -1,11 +1,7 @@
 //! Sealed segments that are deleted or emptied while their partition is open. Each reader records
 //! what it finds, and continues.
 
-use std::time::Duration;
-
-use corelog_io::Clock;
-use corelog_io::sim::{Sim, SimPlatform};
-use corelog_storage::{From, LossQuery, PollError, Shared, SharedLimits};
+use corelog_storage::LossQuery;
 
 use crate::common::*;
 

@@ -1,12 +1,10 @@
 //! Damage above the durable mark, in a log whose large batches bypassed the journal.
 
 use corelog_format::JOURNAL_RING_AT;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Sim, errno};
 
 use super::damage::assert_one_batch_lost;
 use super::test_shard::{JOURNAL_FILE, ShardSetup, TestShard};
-use crate::common::LogModel;
+use crate::common::*;
 
 const SMALL_PAYLOAD_BYTES: usize = 3_000;
 const LARGE_PAYLOAD_BYTES: usize = 70_000;

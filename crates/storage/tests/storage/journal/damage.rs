@@ -2,9 +2,8 @@
 
 use corelog_format::layout::{journal_group, journal_record};
 use corelog_format::{JOURNAL_RING_AT, SLOT_LEN};
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{IoOp, align_down};
-use corelog_storage::{Ack, AppendError, From, OpenDamage, PollError};
+use corelog_io::align_down;
+use corelog_storage::OpenDamage;
 
 use super::test_shard::{JOURNAL_FILE, RING_BYTES, ShardSetup, TestShard};
 use crate::common::*;

@@ -2,11 +2,9 @@
 
 use corelog_format::names::MANIFEST_FILE;
 use corelog_format::segment_file_name;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Sim, errno};
 
 use super::test_shard::{JOURNAL_FILE, ShardSetup, TestShard, partition_dir};
-use crate::common::{assert_visible_offsets, file_name};
+use crate::common::*;
 
 /// Returns a partition with five journaled batches of one message, trimmed to `offset`.
 fn trimmed_shard(sim: &Sim, offset: u64) -> TestShard<'_> {

@@ -1,12 +1,8 @@
 //! A writer that retries conditional appends stores each batch exactly once, despite errors and
 //! crashes.
 
-use std::time::Duration;
-
 use corelog_format::BATCH_HEADER_LEN;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, AdmittedBatch, AppendError, From, Position};
+use corelog_storage::{AdmittedBatch, Position};
 
 use super::test_shard::{ShardSetup, TestShard, incarnation_of};
 use crate::common::*;

@@ -3,17 +3,14 @@
 
 use std::pin::pin;
 use std::task::{Context, Waker};
-use std::time::Duration;
 
 use corelog_format::JOURNAL_RING_AT;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_storage::{Ack, AppendError, Condition, OpenDamage};
+use corelog_storage::{Condition, OpenDamage};
 
 use super::test_shard::{
     JOURNAL_FILE, PendingAppend, RING_BYTES, ShardSetup, TestShard, partition_dir,
 };
-use crate::common::{PARTITION_ID, stamp_batch_header};
+use crate::common::*;
 
 fn is_single_poisoned_error(errors: &[AppendError]) -> bool {
     matches!(errors, [AppendError::Poisoned(_)])

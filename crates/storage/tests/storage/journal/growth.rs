@@ -1,11 +1,9 @@
 //! A journal that starts small and doubles under load.
 
 use corelog_format::JOURNAL_RING_AT;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_storage::Ack;
 
 use super::test_shard::{JOURNAL_FILE, RING_BYTES, ShardSetup, TestShard};
+use crate::common::*;
 
 const BYTES_MAX: u64 = 4 * RING_BYTES;
 

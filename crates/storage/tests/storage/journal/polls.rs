@@ -1,12 +1,8 @@
 //! Polls of a log whose batches are spread over its segment, its tail buffer and its journal
 //! backlog.
 
-use std::time::Duration;
-
 use corelog_format::segment_file_name;
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, From, PollError, PollQuery};
+use corelog_storage::PollQuery;
 
 use super::test_shard::{ShardSetup, TestShard, partition_dir};
 use crate::common::*;

@@ -1,12 +1,10 @@
 //! Snapshots of partitions whose batches are only in the journal.
 
 use corelog_format::UnverifiedBatch;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_storage::{LogConfig, MANIFEST_FILE};
+use corelog_storage::MANIFEST_FILE;
 
 use super::test_shard::ShardSetup;
-use crate::common::{append_batches_and_kill, assert_same_batch, open};
+use crate::common::*;
 
 #[test]
 fn a_snapshot_includes_durable_batches_that_a_poisoned_partition_could_not_drain() {

@@ -5,15 +5,10 @@ use std::cell::RefCell;
 use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use corelog_format::{JOURNAL_RING_AT, JournalHead, JournalRecord, SLOT_LEN, scan_journal};
-use corelog_io::Clock;
-use corelog_io::sim::{Rng, Sim, SimPlatform};
 use corelog_storage::{
-    Ack, AppendError, Journal, JournalConfig, JournalNotice, JournalStats, Location, LogConfig,
-    OpenError, OpenReport, Recovered, Shared, SharedLimits,
+    Journal, JournalConfig, JournalNotice, JournalStats, OpenError, OpenReport, Recovered,
 };
 
 use crate::common::*;

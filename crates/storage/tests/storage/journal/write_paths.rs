@@ -1,11 +1,6 @@
 //! Which batches go through the journal, what they cost, and how its space is reused.
 
-use std::time::Duration;
-
 use corelog_format::{JOURNAL_BATCH_BYTES, JOURNAL_RING_AT};
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Rng, Sim};
-use corelog_storage::{Ack, LogConfig};
 
 use super::test_shard::{JOURNAL_FILE, RING_BYTES, ShardSetup};
 use crate::common::*;

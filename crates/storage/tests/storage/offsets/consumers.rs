@@ -5,16 +5,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::OFFSETS_FILE;
 use crate::common::*;
 use corelog_format::{Identifier, Name, OffsetFile, OffsetRecord};
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{
-    Ack, ConsumerKey, From, LogConfig, OffsetError, OpenDamage, PollError, PollQuery, SharedLimits,
-};
+use corelog_storage::{ConsumerKey, OffsetError, OpenDamage, PollQuery};
 
 fn consumer_group(id: u32) -> ConsumerKey {
     ConsumerKey::group(id)

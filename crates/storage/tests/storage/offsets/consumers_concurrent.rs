@@ -2,13 +2,10 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::time::Duration;
 
 use super::OFFSETS_FILE;
 use crate::common::*;
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, From, OffsetError, PollQuery};
+use corelog_storage::{OffsetError, PollQuery};
 
 /// A consumer moves its offset back while a segment deletion is queued. The segments that it has
 /// not read must stay.

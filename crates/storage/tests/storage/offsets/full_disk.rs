@@ -1,12 +1,8 @@
 //! Consumer offsets can block retention, so it must be possible to advance and delete them on a
 //! full disk.
 
-use std::time::Duration;
-
 use corelog_format::{ConsumerKind, OffsetEntry, OffsetTable, SLOT_LEN};
-use corelog_io::sim::{Fault, Sim};
-use corelog_io::{Clock, Disk, File, IoOp, Open};
-use corelog_storage::Ack;
+use corelog_io::{Disk, File, Open};
 
 use super::OFFSETS_FILE;
 use crate::common::*;

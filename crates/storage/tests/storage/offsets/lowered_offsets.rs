@@ -4,9 +4,6 @@
 use super::{OFFSETS_FILE, RETRY_WAIT, fail_offsets_file_opens};
 use crate::common::*;
 use corelog_format::names::LOWERING_OFFSETS_FILE;
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::Ack;
 
 /// Returns a disk whose log has lost messages up to the stored offset 39. With `replaces_file`, the
 /// next store creates a new offsets file.

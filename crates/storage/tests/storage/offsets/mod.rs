@@ -7,11 +7,9 @@ mod lowered_offsets;
 mod unreadable_offsets;
 mod unsynced_offsets;
 
-use std::time::Duration;
-
+use crate::common::*;
 use corelog_format::names::CONSUMER_OFFSETS_FILE as OFFSETS_FILE;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, FaultId, Sim, errno};
+use corelog_io::sim::FaultId;
 
 /// Long enough for one more attempt to read the offsets, but not for their store in the background.
 const RETRY_WAIT: Duration = Duration::from_millis(1_100);

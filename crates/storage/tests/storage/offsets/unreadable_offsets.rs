@@ -5,17 +5,12 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::{OFFSETS_FILE, RETRY_WAIT, fail_offsets_file_opens};
 use crate::common::*;
 use corelog_format::{SLOT_LEN, checksum};
-use corelog_io::sim::{Fault, FaultId, Sim, errno};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{
-    Ack, AppendError, ConsumerKey, From, Location, LogConfig, Notice, Observer, OffsetError,
-    PollError, Shared, SharedLimits,
-};
+use corelog_io::sim::FaultId;
+use corelog_storage::{ConsumerKey, Notice, Observer, OffsetError};
 
 /// Injects a harmless fault whose hit count is the number of times that the offsets file is opened.
 fn start_counting_opens(sim: &Sim) -> FaultId {

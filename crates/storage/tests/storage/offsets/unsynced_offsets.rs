@@ -1,13 +1,9 @@
 //! The consumer offsets found at startup may have been written by a killed process and never
 //! synced. They are made durable before anything relies on them.
 
-use std::time::Duration;
-
 use super::OFFSETS_FILE;
 use crate::common::*;
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, OpenReport};
+use corelog_storage::OpenReport;
 
 /// A wait that is long enough for the offsets found at startup to become durable.
 const SYNC_WAIT: Duration = Duration::from_millis(1_100);

@@ -1,8 +1,7 @@
 //! Polls with a limit on the size of a batch.
 
 use crate::common::*;
-use corelog_io::sim::Sim;
-use corelog_storage::{Ack, From, LogConfig, PollError, PollQuery, Shared};
+use corelog_storage::PollQuery;
 
 #[test]
 fn polling_an_oversized_batch_fails_with_its_length_and_commits_no_consumer_offset() {

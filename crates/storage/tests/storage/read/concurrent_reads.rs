@@ -3,12 +3,9 @@
 use std::future::{Future, poll_fn};
 use std::path::Path;
 use std::task::Poll;
-use std::time::Duration;
 
 use crate::common::*;
-use corelog_io::sim::{Fault, Sim};
-use corelog_io::{Clock, Disk, IoOp};
-use corelog_storage::{Ack, From, LogConfig, Shared, SharedLimits};
+use corelog_io::Disk;
 
 /// Returns limits under which written batches do not stay in memory.
 fn no_cache_limits() -> SharedLimits {

@@ -1,13 +1,9 @@
 //! An index is only a hint: every batch is found, however the index is damaged.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use crate::common::*;
 use corelog_format::{BatchBuilder, BatchHeader, IndexEntry, Message};
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, From, LogConfig, PollError, SharedLimits};
 
 type DamageFn = fn(&Sim, PathBuf);
 

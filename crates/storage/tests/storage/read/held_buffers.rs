@@ -6,12 +6,8 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
-use std::time::Duration;
 
 use crate::common::*;
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, From, LogConfig, PollError, SharedLimits};
 
 /// Returns limits with no cache, no read-ahead and small read windows (the file ranges that are
 /// read at once).

@@ -2,15 +2,11 @@
 //! Producers' origin timestamps affect no lookup.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use crate::common::*;
-use bytes::Bytes;
 use corelog_format::layout::batch_header::BATCH_LENGTH;
 use corelog_format::{BatchBuilder, BatchHeader, IndexEntry, Message};
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, From, LogConfig, PollError, Retention, SharedLimits};
+use corelog_storage::Retention;
 
 /// Writes segments as another server would, with one batch per timestamp and `batches_per_segment`
 /// batches per segment. Returns the batches' base offsets.

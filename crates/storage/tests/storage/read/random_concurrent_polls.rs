@@ -4,12 +4,8 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::Duration;
 
 use crate::common::*;
-use corelog_io::sim::{Rng, Sim};
-use corelog_io::{Clock, Platform, Spawn};
-use corelog_storage::{Ack, From, LogConfig, SharedLimits};
 
 type AcknowledgedBatches = Rc<RefCell<Vec<(u64, u64, Rc<[u8]>)>>>;
 

@@ -5,12 +5,8 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
-use std::time::Duration;
 
 use crate::common::*;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, From, Location, LogConfig, PollError, Shared, SharedLimits};
 
 const PAYLOAD_LEN: usize = 20_000;
 const BATCH_COUNT: u64 = 300;

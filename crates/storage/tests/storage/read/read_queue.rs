@@ -2,11 +2,6 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
-
-use corelog_io::sim::{Fault, Sim, SimPlatform};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, From, Location, LogConfig, Shared, SharedLimits};
 
 use crate::common::*;
 

@@ -3,12 +3,8 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
 
 use crate::common::*;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, AppendError, From, LogConfig, SharedLimits};
 
 #[test]
 fn repeated_polls_return_the_same_bytes_in_any_order() {

@@ -1,9 +1,6 @@
 //! A reader that skips damage gets every batch after it. Only the damaged batches are lost.
 
 use crate::common::*;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_storage::{Ack, From, LogConfig, PollError};
 
 /// Polls the whole log and skips damage. Returns the base offsets of the served batches and the
 /// number of damage errors.

@@ -2,11 +2,7 @@
 //! may make recovery take unbounded time.
 
 use crate::common::*;
-use bytes::Bytes;
 use corelog_format::{BatchBuilder, BatchHeader, Message};
-use corelog_io::IoOp;
-use corelog_io::sim::Sim;
-use corelog_storage::{Ack, From, Location, LogConfig, Shared, SharedLimits};
 
 fn batch_with_payload(payload: &[u8]) -> Bytes {
     let mut builder = BatchBuilder::new();

@@ -3,12 +3,9 @@
 //! a close.
 
 use std::cell::{Cell, RefCell};
-use std::time::Duration;
 
 use crate::common::*;
-use corelog_io::Clock;
-use corelog_io::sim::{Fault, Image, Rng, Sim};
-use corelog_storage::{Ack, From, LogConfig, SharedLimits};
+use corelog_io::sim::Image;
 
 fn config(preallocate_segments: bool) -> LogConfig {
     LogConfig { index_step: 16 << 10, preallocate_segments, ..small_segment_config() }

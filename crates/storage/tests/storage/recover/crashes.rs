@@ -7,14 +7,9 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use crate::common::*;
-use bytes::Bytes;
 use corelog_format::BatchHeader;
-use corelog_io::sim::{Rng, Sim, SimPlatform};
-use corelog_io::{Clock, Platform};
-use corelog_storage::{Ack, Appended, From, LogConfig, SharedLimits};
 use corelog_testkit::sampled_or_all_seeds;
 
 /// The expected state of one partition across several runs.

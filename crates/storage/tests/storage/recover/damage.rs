@@ -2,13 +2,8 @@
 //! servers.
 
 use crate::common::*;
-use bytes::Bytes;
 use corelog_format::BatchHeader;
-use corelog_io::sim::{Rng, Sim};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{
-    Ack, Appended, From, LogConfig, OpenDamage, OpenError, PollError, SharedLimits,
-};
+use corelog_storage::{OpenDamage, OpenError};
 
 #[test]
 fn a_file_truncated_at_any_byte_above_the_mark_recovers_its_whole_batches() {

@@ -4,13 +4,10 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use crate::common::*;
 use corelog_format::{BatchHeader, Expect, IndexEntry, Step, scan};
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, From, LogConfig, MANIFEST_FILE, OpenDamage, PollError, SharedLimits};
+use corelog_storage::{MANIFEST_FILE, OpenDamage};
 use corelog_testkit::sampled_or_all_seeds;
 
 fn dense_index_config() -> LogConfig {

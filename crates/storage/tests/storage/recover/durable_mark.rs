@@ -2,13 +2,9 @@
 //! data, and lags by at most a second or 64 MiB. A seal advances it, and a close moves it to the
 //! end of the log.
 
-use std::time::Duration;
-
 use crate::common::*;
 use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot, checksum};
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, Location, LogConfig, MANIFEST_FILE, OpenDamage, OpenError, Shared};
+use corelog_storage::{MANIFEST_FILE, OpenDamage, OpenError};
 
 fn manifest_path() -> std::path::PathBuf {
     default_location().dir.join(MANIFEST_FILE)

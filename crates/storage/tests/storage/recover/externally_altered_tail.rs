@@ -2,12 +2,9 @@
 //! explains.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use corelog_format::{BatchBuilder, Message};
-use corelog_io::Clock;
-use corelog_io::sim::Sim;
-use corelog_storage::{Ack, From, LogConfig, OpenDamage, PollError};
+use corelog_storage::OpenDamage;
 use corelog_testkit::sampled_or_all_cases;
 
 use crate::common::*;

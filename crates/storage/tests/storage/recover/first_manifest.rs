@@ -2,12 +2,9 @@
 //! directory entries are durable. The partition is either new or being *adopted*: taken over from
 //! another server, which left segments but no manifest.
 
-use std::time::Duration;
-
 use crate::common::*;
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_io::{Buf, Clock, Disk, File, IoOp, Open, Platform};
-use corelog_storage::{Ack, LogConfig, MANIFEST_FILE};
+use corelog_io::{Buf, Disk, File, Open};
+use corelog_storage::MANIFEST_FILE;
 
 #[test]
 fn a_manifest_that_is_only_in_the_page_cache_is_written_again() {

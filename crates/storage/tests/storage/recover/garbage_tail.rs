@@ -3,11 +3,8 @@
 //! must serve only appended data.
 
 use crate::common::*;
-use bytes::Bytes;
 use corelog_format::BatchHeader;
 use corelog_format::checksum::xxh3;
-use corelog_io::sim::{Rng, Sim};
-use corelog_storage::{Ack, From, LogConfig, PollError};
 use corelog_testkit::sampled_or_all_seeds;
 
 /// The checksum covers the header bytes before it, the message count and the frame checksums.

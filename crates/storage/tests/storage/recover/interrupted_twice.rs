@@ -7,15 +7,11 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
 
 use corelog_format::checksum::xxh3;
-use corelog_io::sim::{Fault, Image, Sim, SimPlatform, errno};
-use corelog_io::{Clock, IoOp};
+use corelog_io::sim::Image;
 use corelog_storage::canary::{self, Canary};
-use corelog_storage::{
-    Ack, AdmittedBatch, From, Journal, Location, MANIFEST_FILE, Shared, SharedLimits,
-};
+use corelog_storage::{AdmittedBatch, Journal, MANIFEST_FILE};
 use corelog_testkit::{sample_or_full_size, selected_sample_index};
 
 use super::recovery_fixtures::{StartupMode, build_partition_directory};

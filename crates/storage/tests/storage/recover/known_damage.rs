@@ -1,11 +1,7 @@
 //! Damage that was found is remembered across restarts, until it is repaired, accepted or deleted.
 
-use std::time::Duration;
-
 use corelog_format::gap_file_name;
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{From, LogError, LossQuery, OnGap, Policy, Shared, SharedLimits};
+use corelog_storage::{LogError, LossQuery, OnGap, Policy};
 
 use super::recovery_fixtures::{BATCH_LEN, write_manifest, write_segment};
 use crate::common::*;

@@ -3,8 +3,7 @@
 //! skipped, and its offsets are not reused.
 
 use corelog_format::checksum::xxh3;
-use corelog_io::sim::Sim;
-use corelog_storage::{AdmittedBatch, From, OnGap, OpenError, Policy};
+use corelog_storage::{AdmittedBatch, OnGap, OpenError, Policy};
 
 use super::recovery_fixtures::{BATCH_LEN, write_manifest, write_segment};
 use crate::common::*;

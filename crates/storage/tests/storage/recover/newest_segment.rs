@@ -3,12 +3,9 @@
 //! creation of the next segment.
 
 use std::cell::RefCell;
-use std::time::Duration;
 
 use crate::common::*;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, AppendError, From, LogConfig, MANIFEST_FILE, OpenDamage, PollError};
+use corelog_storage::{MANIFEST_FILE, OpenDamage};
 
 /// Payload sizes. The batch at offset 0 fills the first segment, and the others are in the second.
 const PAYLOAD_SIZES: [usize; 4] = [1 << 20, 700, 600, 500];

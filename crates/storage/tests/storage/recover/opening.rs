@@ -2,11 +2,8 @@
 //! another server.
 
 use crate::common::*;
-use bytes::Bytes;
 use corelog_format::{BatchBuilder, IndexEntry, Message};
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_storage::{Ack, From, LogConfig, OpenDamage, OpenError, SharedLimits};
+use corelog_storage::{OpenDamage, OpenError};
 
 /// Returns a batch stamped with an offset and a timestamp, as a server stores it.
 fn stored_batch(offset: u64, time: u64, tag: u64) -> Bytes {

@@ -2,11 +2,7 @@
 //! write after a clean close, and needs few reads even if the whole index is wrong.
 
 use crate::common::*;
-use bytes::Bytes;
 use corelog_format::IndexEntry;
-use corelog_io::IoOp;
-use corelog_io::sim::Sim;
-use corelog_storage::{Ack, From, LogConfig};
 
 const COUNTED_IO_OPS: [IoOp; 13] = [
     IoOp::Open,

@@ -3,9 +3,7 @@
 
 use crate::common::recovery_cases::{check_read_only, recovery_case};
 use crate::common::*;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_storage::{Ack, From, LogConfig, OpenDamage, PollError};
+use corelog_storage::OpenDamage;
 
 /// Writes offsets 0..4 to one segment and kills the process, so that all are above the durable
 /// mark. Returns the simulator, the model, and the positions of the batch boundaries.

@@ -1,13 +1,9 @@
 //! Interrupts and fails every step of recovery, for each row of the recovery table. The final
 //! result must equal that of an uninterrupted recovery.
 
-use std::time::Duration;
-
 use crate::common::recovery_cases::{check_read_only, recovery_case, recovery_table_row_names};
 use crate::common::*;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp, Platform};
-use corelog_storage::{Ack, OpenError, OpenReport};
+use corelog_storage::{OpenError, OpenReport};
 
 /// The result of opening the partition, or `None` if the simulation halted first.
 type OpenOutcome = Option<Result<(Log, OpenReport), OpenError>>;

@@ -4,8 +4,6 @@ use std::ops::Range;
 
 use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment};
 use corelog_format::{Manifest, Mark, SLOT_LEN};
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Sim, errno};
 use corelog_storage::{Cut, MANIFEST_FILE};
 
 use crate::common::*;

@@ -1,10 +1,6 @@
 //! Regression tests for sequences of disk faults around startup that the simulator found.
 
-use std::time::Duration;
-
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp};
-use corelog_storage::{Ack, From, LogConfig, OpenError};
+use corelog_storage::OpenError;
 
 use super::recovery_fixtures::build_partition_directory;
 use crate::common::*;

@@ -3,15 +3,11 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
 
 use crate::common::*;
 use corelog_format::SLOT_LEN;
-use corelog_io::sim::{Fault, FaultId, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{
-    Ack, AppendError, Appended, From, LogConfig, MANIFEST_FILE, OpenDamage, ReopenError,
-};
+use corelog_io::sim::FaultId;
+use corelog_storage::{MANIFEST_FILE, OpenDamage, ReopenError};
 
 /// The appends made so far and their replies, in offset order.
 #[derive(Default)]

@@ -2,9 +2,7 @@
 //! accepts appends.
 
 use corelog_format::SLOT_LEN;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_storage::{Ack, From, LogConfig, MANIFEST_FILE, OpenDamage};
+use corelog_storage::{MANIFEST_FILE, OpenDamage};
 
 use crate::common::*;
 

@@ -1,8 +1,5 @@
 //! The rules for appends, visibility and truncation on a replica.
 
-use std::time::Duration;
-
-use corelog_io::Clock;
 use corelog_storage::{LogError, OffsetError, PollQuery, TrimError};
 
 use super::*;

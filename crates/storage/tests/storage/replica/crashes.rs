@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use corelog_io::sim::{Fault, Image};
+use corelog_io::sim::Image;
 
 use super::*;
 

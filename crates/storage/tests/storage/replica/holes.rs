@@ -4,11 +4,9 @@
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
-use corelog_io::Clock;
 use corelog_storage::{
-    AcceptedLoss, Condition, LogError, Operation, PollError, RepairSource, SourceError, Verdict,
+    AcceptedLoss, Condition, LogError, Operation, RepairSource, SourceError, Verdict,
 };
 
 use super::*;

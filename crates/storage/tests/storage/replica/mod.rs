@@ -7,11 +7,7 @@ pub(crate) mod holes;
 mod regressions;
 mod repair;
 
-use bytes::Bytes;
-use corelog_io::sim::Sim;
-use corelog_storage::{
-    Ack, AdmittedBatch, AppendError, Appended, Cut, From, OpenReport, Shared, SharedLimits,
-};
+use corelog_storage::{AdmittedBatch, Cut, OpenReport};
 
 use crate::common::*;
 

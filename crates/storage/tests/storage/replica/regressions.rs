@@ -1,10 +1,5 @@
 //! Regression tests for interleavings of truncations, trims and rolls that the simulator found.
 
-use std::time::Duration;
-
-use corelog_io::sim::{Fault, errno};
-use corelog_io::{Clock, IoOp};
-
 use super::holes::extend_with_missing_offsets;
 use super::*;
 

@@ -3,19 +3,11 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use corelog_format::tier::Fork;
-use corelog_io::Clock;
-use corelog_io::sim::{Rng, Sim};
-use corelog_storage::{Ack, From, PollError, RepairSource, SourceError};
+use corelog_storage::{RepairSource, SourceError};
 
-use crate::common::{
-    LogModel, PARTITION_ID, append_batches_and_close, consumer, default_location, log_file, open,
-    poll, scrub_and_count_damaged_and_repaired, segment_offsets, small_segment_config,
-    stamp_batch_header,
-};
+use crate::common::*;
 
 /// A repair source that holds batches, each with its end offset.
 struct InMemoryRepairSource(Vec<(u64, Bytes)>);

@@ -2,13 +2,10 @@
 //! below it.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use corelog_format::{PartitionManifest, SLOT_LEN};
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_io::{Clock, IoOp};
 use corelog_storage::canary::{self, Canary};
-use corelog_storage::{Ack, From, MANIFEST_FILE, TrimError};
+use corelog_storage::{MANIFEST_FILE, TrimError};
 
 use crate::common::*;
 

@@ -1,9 +1,7 @@
 //! The rare cases of an exact truncation. The simulator has its crashes.
 
 use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, Sim, errno};
-use corelog_storage::{Ack, LogError, NewEnd, Retention};
+use corelog_storage::{LogError, NewEnd, Retention};
 
 use crate::common::*;
 

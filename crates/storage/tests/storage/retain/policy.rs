@@ -1,10 +1,6 @@
 //! Rolling by age, size limits, consumers that block retention, and clock steps.
 
-use std::time::Duration;
-
-use corelog_io::Clock;
-use corelog_io::sim::Sim;
-use corelog_storage::{Ack, From, Location, Policy, Retention, Shared, SharedLimits};
+use corelog_storage::{Policy, Retention};
 
 use crate::common::*;
 

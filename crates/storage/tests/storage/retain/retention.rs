@@ -1,17 +1,10 @@
 //! Retention by age and by size, including with damaged segments and arbitrary producer timestamps.
 //! Also tests how much disk space a log uses.
 
-use std::time::Duration;
-
 use crate::common::*;
-use bytes::Bytes;
 use corelog_format::{BatchBuilder, Message};
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp, align_up};
-use corelog_storage::{
-    Ack, From, Location, LogConfig, MANIFEST_FILE, Partition, PollError, Retention, RetentionWait,
-    Shared, SharedLimits,
-};
+use corelog_io::align_up;
+use corelog_storage::{MANIFEST_FILE, Partition, Retention, RetentionWait};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 

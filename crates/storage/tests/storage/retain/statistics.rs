@@ -1,9 +1,7 @@
 //! The segment, byte and message counts that a log reports match its contents.
 
 use crate::common::*;
-use corelog_io::IoOp;
-use corelog_io::sim::Sim;
-use corelog_storage::{Ack, LogSize};
+use corelog_storage::LogSize;
 
 /// Returns the expected segment count, bytes, messages and last offset for the batches from index
 /// `first_kept_batch` on.

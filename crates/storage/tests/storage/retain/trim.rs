@@ -3,12 +3,9 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
 
 use crate::common::*;
-use corelog_io::sim::{Fault, Rng, Sim, errno};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{Ack, AppendError, CloseError, From, LogConfig, SharedLimits, TrimError};
+use corelog_storage::{CloseError, TrimError};
 
 /// Appends `count` batches. 18 of them fill a segment.
 async fn append_batches(log: &Log, model: &mut LogModel, count: u64) {

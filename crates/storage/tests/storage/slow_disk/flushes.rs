@@ -1,7 +1,5 @@
 //! Bulk appends to a device with a large write cache.
 
-use corelog_io::sim::Fault;
-
 use super::*;
 
 const MB: u64 = 1_000_000;

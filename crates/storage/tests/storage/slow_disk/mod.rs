@@ -11,14 +11,8 @@ mod timers;
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
-use std::time::Duration;
 
-use corelog_io::sim::{Sim, SimPlatform};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_storage::{
-    Ack, Devices, IoClass, IoQueueStats, Journal, JournalConfig, Location, LogConfig, Shared,
-    SharedLimits,
-};
+use corelog_storage::{Devices, IoClass, IoQueueStats, Journal, JournalConfig};
 
 use crate::common::*;
 

@@ -1,8 +1,5 @@
 //! The I/O scheduler's budget, fairness and backpressure.
 
-use corelog_io::sim::Fault;
-use corelog_storage::From;
-
 use super::*;
 
 fn take_max_latency(latencies: &LatenciesMs) -> u128 {

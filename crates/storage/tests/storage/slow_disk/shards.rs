@@ -1,7 +1,5 @@
 //! Up to 64 shards on one device, and shards with two devices.
 
-use corelog_io::sim::Fault;
-
 use super::*;
 
 /// The IOPS and bytes per second of a default cloud volume.

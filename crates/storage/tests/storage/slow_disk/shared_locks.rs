@@ -2,7 +2,6 @@
 //! tests cover reads, larger requests and saturated devices.
 
 use corelog_io::counted;
-use corelog_io::sim::Fault;
 
 use super::*;
 

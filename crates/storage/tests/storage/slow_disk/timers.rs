@@ -1,7 +1,5 @@
 //! The timers that write and sync batches when no append is waiting for a write or a sync.
 
-use corelog_io::sim::Fault;
-
 use super::*;
 
 const SYNC_INTERVAL: Option<Duration> = Some(Duration::from_secs(5));

@@ -6,16 +6,13 @@
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
 
-use bytes::Bytes;
-use corelog_io::sim::{Fault, errno};
-use corelog_io::{IoError, IoOp};
+use corelog_io::IoError;
 use corelog_storage::{
-    Condition, Event, From, Journal, LossQuery, Operation, PollError, Remedy, RepairSource, Replay,
-    Retention, RetentionWait, SourceError, Verdict,
+    Condition, Event, Journal, LossQuery, Operation, Remedy, RepairSource, Replay, Retention,
+    RetentionWait, SourceError, Verdict,
 };
 
 use super::*;
-use crate::common::{append, consumer, log_file, poll};
 
 /// The offset of the damaged batch. It is in a sealed segment that is initially not uploaded.
 const DAMAGED_OFFSET: u64 = 22;

@@ -1,12 +1,10 @@
 //! A kill and a power cut at every step of an upload, an eviction, a trim and a restore.
 
 use corelog_format::TieredManifest;
-use corelog_io::IoOp;
-use corelog_io::sim::Fault;
-use corelog_storage::{Ack, TierError, claim_partition, take_over};
+use corelog_storage::{TierError, claim_partition, take_over};
 
 use super::TestWorld;
-use crate::common::{LogModel, append_and_flush, batch, default_location, segment_offsets};
+use crate::common::*;
 
 #[test]
 fn a_crash_during_upload_eviction_or_trim_loses_nothing_and_the_work_resumes() {

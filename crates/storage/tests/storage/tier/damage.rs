@@ -1,17 +1,12 @@
 //! Damaged and missing objects, manifests and local files.
 
-use std::time::Duration;
-
 use corelog_format::FileKind;
 use corelog_format::tier::{MANIFEST_COPY_FILE, manifest_key};
 use corelog_io::sim::{StoreFault, StoreOp};
-use corelog_storage::{Ack, From, LogConfig, OnGap, OpenDamage, Policy, PollError};
+use corelog_storage::{OnGap, OpenDamage, Policy};
 
 use super::{TestNode, TestWorld};
-use crate::common::{
-    LogModel, append_and_flush, batch, default_location, index_file, log_file, poll,
-    segment_offsets, try_open,
-};
+use crate::common::*;
 
 pub(super) fn modify_object(world: &TestWorld, key: &str, modify: impl FnOnce(&mut Vec<u8>)) {
     world.store.with(|objects| {

@@ -1,14 +1,12 @@
 //! An exact trim reaches the bucket and a restored node, and needs an owner that is up to date.
 
-use std::time::Duration;
-
 use corelog_format::tier::{MANIFEST_COPY_FILE, Owner};
 use corelog_storage::{
-    Ack, MANIFEST_FILE, Snapshot, TierError, TrimError, claim_published_manifest, take_over,
+    MANIFEST_FILE, Snapshot, TierError, TrimError, claim_published_manifest, take_over,
 };
 
 use super::{TestNode, TestWorld};
-use crate::common::{append_and_flush, assert_visible_offsets, batch, default_location};
+use crate::common::*;
 
 /// Replaces the partition's files with those of a restore from the bucket, and starts a node.
 async fn restore(world: &TestWorld) -> TestNode {

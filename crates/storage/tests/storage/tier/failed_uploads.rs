@@ -1,14 +1,11 @@
 //! Uploads that fail because the store refuses an object, or because the local file is damaged.
 
-use std::time::Duration;
-
 use corelog_format::FileKind;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, StoreFault, StoreOp, errno};
-use corelog_storage::{Condition, From, LossQuery};
+use corelog_io::sim::{StoreFault, StoreOp};
+use corelog_storage::{Condition, LossQuery};
 
 use super::{TestNode, TestWorld};
-use crate::common::{LogModel, log_file, poll, segment_offsets};
+use crate::common::*;
 
 /// Starts a node with one published segment, and seals four more while the store is away.
 async fn start_with_four_segments_to_upload(world: &TestWorld) -> (TestNode, LogModel) {

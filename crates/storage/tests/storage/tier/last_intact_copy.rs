@@ -2,13 +2,10 @@
 
 use corelog_format::BatchHeader;
 use corelog_format::tier::Fork;
-use corelog_io::sim::{Fault, errno};
 use corelog_io::task::then;
-use corelog_io::{IoOp, Platform, Spawn};
-use corelog_storage::{From, OnGap, Policy, PollError};
+use corelog_storage::{OnGap, Policy};
 
 use super::*;
-use crate::common::{index_file, log_file, poll, segment_offsets, stamp_batch_header};
 
 /// Returns the offsets that a consumer receives if it skips damage.
 async fn served_offsets(node: &TestNode) -> Vec<u64> {

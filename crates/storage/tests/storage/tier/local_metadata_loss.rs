@@ -1,16 +1,11 @@
 //! A partition whose local metadata is lost or outdated takes its start offset, end offset and
 //! consumer offsets from the bucket.
 
-use std::time::Duration;
-
 use corelog_format::tier::MANIFEST_COPY_FILE;
-use corelog_storage::{ACCEPT_LOSS, Ack, From, Location, LogConfig, OpenDamage, PollError};
+use corelog_storage::{ACCEPT_LOSS, OpenDamage};
 
 use super::{TestNode, TestWorld};
-use crate::common::{
-    Log, LogModel, append, append_and_flush, batch, consumer, default_location, open, poll,
-    segment_offsets,
-};
+use crate::common::*;
 
 #[test]
 fn the_start_offset_comes_from_the_bucket_if_all_local_manifest_files_are_lost() {

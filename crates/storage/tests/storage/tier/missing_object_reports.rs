@@ -1,14 +1,11 @@
 //! Scrubs and loss queries report missing objects, but not objects that are trimmed concurrently or
 //! are only unreachable.
 
-use std::time::Duration;
-
 use corelog_format::FileKind;
-use corelog_io::{Clock, Platform, Spawn};
 use corelog_storage::LossQuery;
 
 use super::{TestNode, TestWorld};
-use crate::common::scrub_and_count_damaged_and_repaired;
+use crate::common::*;
 
 /// Runs `change` in the background, after `delay_ms`.
 fn spawn_after_delay(world: &TestWorld, delay_ms: u64, change: impl Future<Output = ()> + 'static) {

@@ -21,19 +21,15 @@ mod unlisted_objects;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use corelog_format::FileKind;
 use corelog_format::tier::{
     Owner, RemoteCatalog, RemoteManifest, RemotePartition, generation_of_key, manifest_key,
 };
-use corelog_io::Clock;
-use corelog_io::sim::{Rng, Sim, SimPlatform, SimStore, StoreFault, StoreOp};
-use corelog_storage::{
-    Ack, Bucket, LogConfig, Ownership, Shared, SharedLimits, TierConfig, TierError, TierStats,
-};
+use corelog_io::sim::{SimStore, StoreFault, StoreOp};
+use corelog_storage::{Bucket, Ownership, TierConfig, TierError, TierStats};
 
-use crate::common::{Log, LogModel, PARTITION_ID, append_and_flush, batch, default_location};
+use crate::common::*;
 
 /// The test fixture: a simulated disk, an object store and the bucket's owner record, which all
 /// survive a crash.

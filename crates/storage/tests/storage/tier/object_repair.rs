@@ -1,19 +1,14 @@
 //! Lost or damaged objects and bucket manifests are restored from the local disk, and the last copy
 //! of a segment is never evicted.
 
-use std::time::Duration;
-
 use corelog_format::tier::{MANIFEST_COPY_FILE, kept_manifest_key, manifest_key};
 use corelog_format::{FileKind, gap_file_name};
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, StoreFault, StoreOp};
+use corelog_io::sim::{StoreFault, StoreOp};
 use corelog_storage::{claim_partition, recorded_gaps};
 
 use super::TestWorld;
 use super::damage::{modify_object, offset_ranges_reported_corrupt, simulate_lossy_repair};
-use crate::common::{
-    LogModel, default_location, log_file, scrub_and_count_damaged_and_repaired, segment_offsets,
-};
+use crate::common::*;
 
 const OBJECT_DAMAGE_KINDS: [fn(&TestWorld, &str); 3] = [
     TestWorld::remove_object,

@@ -2,10 +2,9 @@
 
 use corelog_format::FileKind;
 use corelog_io::task::join_all;
-use corelog_storage::{From, LogConfig, PollError};
 
 use super::TestWorld;
-use crate::common::{LogModel, index_file, log_file, open, poll};
+use crate::common::*;
 
 #[test]
 fn segment_and_index_are_uploaded_verbatim() {

@@ -4,13 +4,10 @@
 use std::path::PathBuf;
 
 use corelog_format::tier::MANIFEST_COPY_FILE;
-use corelog_io::IoOp;
-use corelog_io::sim::Fault;
-use corelog_storage::{From, MANIFEST_FILE, PollError};
+use corelog_storage::MANIFEST_FILE;
 
 use super::damage::modify_object;
 use super::*;
-use crate::common::{log_file, poll, segment_offsets};
 
 fn manifest_copy_path() -> PathBuf {
     default_location().dir.join(MANIFEST_COPY_FILE)

@@ -1,19 +1,15 @@
 //! Damaged or missing local segments are repaired from the bucket.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use corelog_format::tier::{MANIFEST_COPY_FILE, manifest_key};
 use corelog_format::{FileKind, gap_file_name};
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, SimDisk};
-use corelog_storage::{From, LogConfig, OnGap, Policy, Shared, SharedLimits};
+use corelog_io::sim::SimDisk;
+use corelog_storage::{OnGap, Policy};
 
 use super::damage::{modify_object, offset_ranges_reported_corrupt, simulate_lossy_repair};
 use super::{TestNode, TestWorld};
-use crate::common::{
-    Log, default_location, log_file, poll, scrub_and_count_damaged_and_repaired, segment_offsets,
-};
+use crate::common::*;
 use crate::replica::append_up_to;
 use crate::replica::holes::FakePeer;
 

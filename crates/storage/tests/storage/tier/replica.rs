@@ -2,13 +2,9 @@
 
 use std::pin::Pin;
 
-use bytes::Bytes;
-use corelog_storage::{From, RepairSource, SourceError};
+use corelog_storage::{RepairSource, SourceError};
 
 use super::*;
-use crate::common::{
-    poll, scrub_and_count_damaged_and_repaired, segment_offsets, stamp_batch_header,
-};
 use crate::replica::holes::{FakePeer, extend_with_missing_offsets, missing_offset_ranges};
 use crate::replica::{append_from_leader, append_up_to, read_whole_log};
 

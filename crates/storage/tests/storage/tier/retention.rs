@@ -1,17 +1,15 @@
 //! Local retention, retention over both tiers, consumer offsets and deletion.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use corelog_format::tier::garbage_key;
-use corelog_io::Clock;
 use corelog_io::sim::{StoreFault, StoreOp};
 use corelog_storage::{
-    Ack, Coordinator, CoordinatorSlot, Cut, From, LogError, RepairSource, Retention, RetentionWait,
+    Coordinator, CoordinatorSlot, Cut, LogError, RepairSource, Retention, RetentionWait,
 };
 
 use super::TestWorld;
-use crate::common::{LogModel, append, batch, consumer, poll, segment_offsets};
+use crate::common::*;
 
 #[test]
 fn local_retention_keeps_the_newest_bytes_until_they_are_old_and_ignores_consumers() {

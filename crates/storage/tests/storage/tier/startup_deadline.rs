@@ -4,13 +4,11 @@
 use std::fmt;
 use std::ops::Range;
 
-use bytes::Bytes;
 use corelog_io::store::{ObjectStore, Request, Upload, Version};
 use corelog_io::task::join_all;
-use corelog_storage::{Condition, Location, Operation, Verdict};
+use corelog_storage::{Condition, Operation, Verdict};
 
 use super::*;
-use crate::common::append;
 
 const SLOW_STORE_DELAY: Duration = Duration::from_secs(2);
 const HUNG_STORE_DELAY: Duration = Duration::from_secs(600);

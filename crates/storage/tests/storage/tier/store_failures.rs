@@ -1,16 +1,13 @@
 //! Object stores that are down, lose replies, report conflicts or ignore write preconditions, and
 //! buckets claimed by a second owner.
 
-use std::time::Duration;
-
 use corelog_format::tier::CATALOG_KEY;
-use corelog_io::IoOp;
-use corelog_io::sim::{Fault, StoreFault, StoreOp, errno};
+use corelog_io::sim::{StoreFault, StoreOp};
 use corelog_io::task::join_all;
-use corelog_storage::{Ack, AppendError, From, PollError, TierError, claim_partition, take_over};
+use corelog_storage::{TierError, claim_partition, take_over};
 
 use super::TestWorld;
-use crate::common::{LogModel, append, append_and_flush, batch, poll, segment_offsets};
+use crate::common::*;
 
 #[test]
 fn appends_fill_the_disk_during_an_outage_and_eviction_frees_it_afterwards() {

@@ -1,21 +1,14 @@
 //! Intact objects that no manifest lists are found and kept when several files and manifests are
 //! lost together.
 
-use std::time::Duration;
-
 use corelog_format::FileKind;
 use corelog_format::checksum::xxh3;
 use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, manifest_key};
 use corelog_io::sim::{StoreFault, StoreOp};
-use corelog_io::{Platform, Spawn};
-use corelog_storage::From;
 
 use super::TestWorld;
 use super::damage::modify_object;
-use crate::common::{
-    LogModel, default_location, log_file, poll, scrub_and_count_damaged_and_repaired,
-    segment_offsets,
-};
+use crate::common::*;
 
 impl TestWorld {
     fn delete_local_file(&self, name: &str) {
