@@ -10,12 +10,11 @@ fn polls_return_appended_batches_byte_for_byte() {
             let mut rng = Rng::new(seed);
             let config = LogConfig { enforce_fsync: seed % 5 == 4, ..small_segment_config() };
             let log = open(&platform, config).await;
-            let mut model = LogModel::default();
-            let mut waiting = Vec::new();
+            let mut history = AppendHistory::default();
             for _ in 0..150 {
                 let bytes = random_batch(&mut rng, 40_000);
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
-                waiting.push((bytes.clone(), append(&log, &bytes, ack)));
+                history.append(&log, bytes, ack);
                 if rng.chance(1, 8) {
                     platform.clock().sleep(Duration::from_micros(rng.below(8_000))).await;
                 }
@@ -24,14 +23,10 @@ fn polls_return_appended_batches_byte_for_byte() {
                 }
             }
             log.flush(Ack::Durable).await.unwrap();
-            for (bytes, reply) in waiting {
-                model.push(bytes, reply.ok().expect("acknowledged after a flush"));
-            }
+            let model = history.acknowledged();
             let marks = log.watermarks();
-            assert_eq!(
-                (marks.durable(), marks.appended()),
-                (model.end_offset(), model.end_offset())
-            );
+            assert_eq!(marks.durable(), model.end_offset());
+            assert_eq!(marks.appended(), model.end_offset());
             assert!(log.stats().segments > 1, "segments were rolled");
             model.assert_matches(&log, &mut rng).await;
             log.close().await.unwrap();
@@ -67,8 +62,7 @@ fn poll_start_positions_resolve_the_same_in_memory_and_on_disk() {
         let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
         for flushed in [0, 50, 100] {
             let disk = platform.disk().clone();
-            let (log, _) =
-                open_with_limits(&platform, small_segment_config(), limits.clone()).await.unwrap();
+            let log = open_limited(&platform, small_segment_config(), limits.clone()).await;
             let mut times = Vec::new();
             for i in 0..100_u64 {
                 if i == flushed {
@@ -87,7 +81,7 @@ fn poll_start_positions_resolve_the_same_in_memory_and_on_disk() {
             let first = |from| {
                 let log = log.clone();
                 async move {
-                    let got = poll(&log, from, 1, 1).await.unwrap();
+                    let got = poll_one(&log, from).await;
                     got.next_offset
                         .checked_sub(u64::from(got.message_count))
                         .filter(|_| got.message_count > 0)
@@ -116,8 +110,7 @@ fn a_poll_from_the_middle_of_a_batch_returns_a_valid_batch() {
     run(4, |platform| async move {
         for (cache_bytes, flush) in [(1 << 20, false), (1 << 20, true), (0, true)] {
             let limits = SharedLimits { cache_bytes, ..SharedLimits::default() };
-            let (log, _) =
-                open_with_limits(&platform, small_segment_config(), limits).await.unwrap();
+            let log = open_limited(&platform, small_segment_config(), limits).await;
             let bytes = batch(1, &[300, 0, 5_000, 40, 7]);
             let appended = append_and_flush(&log, &bytes, Ack::Written).await;
             let tail = append_and_flush(&log, &batch(2, &[3_000; 2]), Ack::Appended).await;
@@ -148,12 +141,10 @@ fn a_batch_larger_than_a_segment_is_stored_and_polled_whole() {
         let log = open(&platform, small_segment_config()).await;
         let mut model = LogModel::default();
         for (tag, len) in [(1, 10), (2, 3 << 20), (3, 10), (4, 1 << 20), (5, 10)] {
-            let bytes = batch(tag, &[len]);
-            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
-            model.push(bytes, appended);
+            model.append(&log, batch(tag, &[len]), Ack::Durable).await;
         }
         model.assert_matches(&log, &mut Rng::new(5)).await;
-        let got = poll(&log, From::Offset(1), 1, 1).await.unwrap();
+        let got = poll_one(&log, From::Offset(1)).await;
         assert_eq!(got.bytes.len(), 256 + 48 + (3 << 20), "one batch at least, however long");
         log.close().await.unwrap();
         let log = open(&platform, small_segment_config()).await;
@@ -269,22 +260,13 @@ fn a_close_leaves_unpadded_segments_and_matching_indexes() {
             let offsets = batch_offsets_in(&bytes);
             assert_eq!(file_name(&path), format!("{offset:020}.log"), "named by its first offset");
             assert_eq!(offsets[0], offset);
-            let last = corelog_format::scan(&bytes, 0, Default::default())
-                .filter_map(|step| match step {
-                    corelog_format::Step::Batch { batch, .. } => batch.header().end_offset(),
-                    corelog_format::Step::End { at } => {
-                        assert_eq!(at, bytes.len() as u64, "no zeros after the last batch");
-                        None
-                    }
-                    _ => None,
-                })
-                .last();
-            offset = last.unwrap();
+            let (position, end_offset) = end_of_batches(&bytes);
+            assert_eq!(position, bytes.len() as u64, "no zeros after the last batch");
+            offset = end_offset.unwrap();
             let index = disk.contents(path.with_extension("index")).unwrap();
             assert_eq!(index.len() % 24, 0);
             assert!(index.len() / 24 > 10, "an entry each 16 KiB of 1 MiB");
-            for raw in index.chunks_exact(24) {
-                let entry = corelog_format::IndexEntry::decode(raw.try_into().unwrap());
+            for entry in index_entries(&index) {
                 let at = entry.position as usize;
                 let header = corelog_format::BatchHeader::parse(&bytes[at..]).unwrap();
                 assert_eq!(header.base_offset, entry.base_offset);
@@ -306,16 +288,12 @@ fn reopening_and_closing_leaves_segments_and_indexes_unchanged() {
             append(&log, &random_batch(&mut rng, 4_000), Ack::Appended);
         }
         log.close().await.unwrap();
-        let snapshot = |platform: &corelog_io::sim::SimPlatform| {
-            let disk = platform.disk();
-            let files = disk.files().into_iter().filter(|p| file_name(p) != "manifest");
-            files.map(|p| (p.clone(), disk.contents(&p).unwrap())).collect::<Vec<_>>()
-        };
-        let before = snapshot(&platform);
+        let before = files_except_manifest(platform.disk());
         for _ in 0..5 {
             open(&platform, small_segment_config()).await.close().await.unwrap();
         }
-        assert!(before == snapshot(&platform), "logs and indexes are the same bytes");
+        let after = files_except_manifest(platform.disk());
+        assert!(before == after, "logs and indexes are the same bytes");
     });
 }
 
@@ -325,17 +303,12 @@ fn an_exhausted_buffer_pool_loses_no_appends() {
         platform.disk().buffers().set_limit(96 << 10);
         let log = open(&platform, small_segment_config()).await;
         let mut rng = Rng::new(12);
-        let mut model = LogModel::default();
-        let mut waiting = Vec::new();
+        let mut history = AppendHistory::default();
         for _ in 0..60 {
-            let bytes = random_batch(&mut rng, 60_000);
-            waiting.push((bytes.clone(), append(&log, &bytes, Ack::Appended)));
+            history.append(&log, random_batch(&mut rng, 60_000), Ack::Appended);
         }
         log.flush(Ack::Durable).await.unwrap();
-        for (bytes, reply) in waiting {
-            model.push(bytes, reply.ok().unwrap());
-        }
-        model.assert_matches(&log, &mut rng).await;
+        history.acknowledged().assert_matches(&log, &mut rng).await;
     });
 }
 
@@ -350,13 +323,13 @@ fn a_batch_larger_than_the_buffer_pool_is_written_in_parts() {
             let reply = append(&log, &bytes, Ack::Appended);
             while reply.get().is_none() {
                 let end = log.readable_end();
-                let got = poll(&log, From::Last(1), 1, 1).await.unwrap();
+                let got = poll_one(&log, From::Last(1)).await;
                 assert_eq!(got.message_count > 0, end > 0, "what polls may see can be served");
                 platform.clock().sleep(Duration::from_micros(100)).await;
             }
             model.push(bytes, reply.ok().unwrap());
             let end = log.readable_end();
-            assert_eq!(poll(&log, From::Last(1), 1, 1).await.unwrap().next_offset, end);
+            assert_eq!(poll_one(&log, From::Last(1)).await.next_offset, end);
         }
         log.flush(Ack::Written).await.unwrap();
         platform.disk().buffers().set_limit(64 << 20);

@@ -88,13 +88,7 @@ fn manifest_and_index_are_stored_when_the_cache_fills_the_buffer_pool() {
     let sim = Sim::new(5);
     sim.run(async {
         sim.disk().buffers().set_limit(64 << 10);
-        let log = open(sim.platform(), small_segment_config()).await;
-        let mut model = LogModel::default();
-        for tag in 0..40 {
-            let bytes = batch(tag, &[60_000]);
-            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
-            model.push(bytes, appended);
-        }
+        let (log, model) = filled_log(&sim, 40).await;
         log.close().await.expect("cached buffers are freed for the manifest write");
         let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(report.recovered_batches, 0);

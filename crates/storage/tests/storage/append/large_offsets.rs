@@ -3,10 +3,6 @@
 
 use crate::common::*;
 
-fn dense_index_config() -> LogConfig {
-    LogConfig { index_step: 4096, ..small_segment_config() }
-}
-
 /// Creates a log of one batch at offset `first`, as if taken over from a long-running server.
 fn create_log_starting_at(sim: &Sim, first: u64) -> LogModel {
     let bytes = batch(1, &[100]);
@@ -14,11 +10,6 @@ fn create_log_starting_at(sim: &Sim, first: u64) -> LogModel {
     let stored = stamp_batch_header(&bytes, PARTITION_ID, first, appended.base_timestamp);
     sim.disk().put(log_file(first), &stored).unwrap();
     LogModel { batches: vec![(bytes, appended)] }
-}
-
-async fn open_without_cache(sim: &Sim) -> Log {
-    let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
-    open_with_limits(sim.platform(), dense_index_config(), limits).await.unwrap().0
 }
 
 async fn check_lookups(log: &Log, model: &LogModel, rng: &mut Rng) {
@@ -48,11 +39,8 @@ fn every_lookup_works_for_any_first_offset() {
         let mut model = create_log_starting_at(&sim, first);
         let mut rng = Rng::new(first);
         sim.run(async {
-            let log = open_without_cache(&sim).await;
-            for tag in 0..200 {
-                let bytes = batch(tag, &[2_000; 4]);
-                model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Appended).await);
-            }
+            let log = open_uncached(sim.platform(), dense_index_config()).await;
+            model.append_batches(&log, 0..200, &[2_000; 4], Ack::Appended).await;
             check_lookups(&log, &model, &mut rng).await;
             log.close().await.unwrap();
         });
@@ -61,7 +49,7 @@ fn every_lookup_works_for_any_first_offset() {
         let segments = segment_offsets(&sim);
         for round in 0..2 {
             sim.run(async {
-                let log = open_without_cache(&sim).await;
+                let log = open_uncached(sim.platform(), dense_index_config()).await;
                 check_lookups(&log, &model, &mut rng).await;
                 if round == 0 {
                     let trimmed = log.trim(segments[1]).await.unwrap();
@@ -84,11 +72,10 @@ fn appends_are_refused_when_offsets_are_exhausted() {
         let mut model = create_log_starting_at(&sim, u64::MAX - 6);
         for round in 0..2 {
             sim.run(async {
-                let log = open_without_cache(&sim).await;
+                let log = open_uncached(sim.platform(), dense_index_config()).await;
                 let fits = if round == 0 { batches } else { 0 };
                 for tag in 0..fits {
-                    let bytes = batch(tag, &vec![10; count as usize]);
-                    model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+                    model.append(&log, batch(tag, &vec![10; count as usize]), Ack::Durable).await;
                 }
                 let bytes = batch(9, &vec![10; count as usize]);
                 let refused = append(&log, &bytes, Ack::Appended);

@@ -7,27 +7,24 @@ use corelog_storage::{Retention, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 const BATCH_OVERHEAD_BYTES: usize = 256 + 48;
 const SEGMENT_LEN: usize = SEGMENT_BYTES_MIN as usize;
 
-fn choose_random<T: Copy>(rng: &mut Rng, list: &[T]) -> T {
-    list[rng.index(list.len())]
-}
-
 /// Returns a random configuration. Each value is at a limit of its range, outside the range, or
 /// inside it.
 fn random_config(rng: &mut Rng) -> LogConfig {
     LogConfig {
-        segment_bytes: choose_random(
-            rng,
-            &[SEGMENT_BYTES_MIN, SEGMENT_BYTES_MIN + 512, 3 << 20, SEGMENT_BYTES_MAX, 0, 1 << 31],
-        ),
+        segment_bytes: rng.pick(&[
+            SEGMENT_BYTES_MIN,
+            SEGMENT_BYTES_MIN + 512,
+            3 << 20,
+            SEGMENT_BYTES_MAX,
+            0,
+            1 << 31,
+        ]),
         enforce_fsync: rng.chance(1, 2),
-        messages_required_to_save: choose_random(rng, &[1, 2, 1_024, 16_777_216, 0, u32::MAX]),
-        size_of_messages_required_to_save: choose_random(
-            rng,
-            &[1, 511, 4_097, 1 << 20, 1 << 30, 0],
-        ),
+        messages_required_to_save: rng.pick(&[1, 2, 1_024, 16_777_216, 0, u32::MAX]),
+        size_of_messages_required_to_save: rng.pick(&[1, 511, 4_097, 1 << 20, 1 << 30, 0]),
         preallocate_segments: rng.chance(1, 4),
-        flush_after: Duration::from_micros(choose_random(rng, &[1, 5_000, 60_000_000, 0])),
-        index_step: choose_random(rng, &[4 << 10, 5_000, 64 << 10, 1 << 30, 1]),
+        flush_after: Duration::from_micros(rng.pick(&[1, 5_000, 60_000_000, 0])),
+        index_step: rng.pick(&[4 << 10, 5_000, 64 << 10, 1 << 30, 1]),
         verify_reads: rng.chance(3, 4),
     }
 }
@@ -39,15 +36,8 @@ fn check_config_works(config: &LogConfig, seed: u64) {
     let mut model = LogModel::default();
     sim.run(async {
         let log = open(sim.platform(), config.clone()).await;
-        for tag in 0..12 {
-            let payload = choose_random(
-                &mut rng,
-                &[1, 4_096 - BATCH_OVERHEAD_BYTES, 300_000, SEGMENT_LEN - BATCH_OVERHEAD_BYTES],
-            );
-            let bytes = batch(tag, &[payload]);
-            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
-            model.push(bytes, appended);
-        }
+        let sizes = [1, 4_096 - BATCH_OVERHEAD_BYTES, 300_000, SEGMENT_LEN - BATCH_OVERHEAD_BYTES];
+        model.append_batches(&log, 0..12, &[rng.pick(&sizes)], Ack::Durable).await;
         model.assert_matches(&log, &mut rng).await;
     });
     sim.disk().power_cut(seed);
@@ -57,7 +47,7 @@ fn check_config_works(config: &LogConfig, seed: u64) {
         model.assert_matches(&log, &mut rng).await;
         let all = Retention { sealed_bytes: Some(0), ..Retention::default() };
         let start = log.retain(all).await.unwrap().start;
-        let got = poll(&log, From::First, 1, 1).await.unwrap();
+        let got = poll_one(&log, From::First).await;
         assert_eq!(got.batches()[0].first_offset(), start, "seed {seed}, {config:?}");
         log.close().await.unwrap();
     });
@@ -95,12 +85,8 @@ fn batches_as_long_as_a_segment_or_longer_are_not_split() {
             let mut model = LogModel::default();
             sim.run(async {
                 let log = open(sim.platform(), config.clone()).await;
-                for tag in 0..6 {
-                    let bytes = batch(tag, &[len - BATCH_OVERHEAD_BYTES]);
-                    assert_eq!(bytes.len(), len);
-                    let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
-                    model.push(bytes, appended);
-                }
+                model.append_batches(&log, 0..6, &[len - BATCH_OVERHEAD_BYTES], Ack::Durable).await;
+                assert_eq!(model.batches[0].0.len(), len);
                 model.assert_matches(&log, &mut Rng::new(1)).await;
             });
             // A segment that is one byte short of its size accepts one more batch.
@@ -121,10 +107,7 @@ fn batches_as_long_as_a_segment_or_longer_are_not_split() {
                 log.retain(rule).await.unwrap();
                 let sealed: u64 = log.sealed_segments().await.iter().filter_map(|s| s.bytes).sum();
                 assert_eq!(Some(sealed), budget, "{what}");
-                assert_eq!(
-                    append_and_flush(&log, &batch(9, &[1]), Ack::Durable).await.base_offset,
-                    6
-                );
+                assert_eq!(append_one(&log, 9, 1).await, 6);
                 log.close().await.unwrap();
             });
         }

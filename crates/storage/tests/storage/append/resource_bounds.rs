@@ -1,26 +1,13 @@
 //! File handles, buffers and disk reads at the tail stay bounded as the amount of data grows.
 
 use crate::common::*;
-use corelog_storage::Partition;
-
-/// Returns a simulator whose disk holds `count` segments of one batch each.
-fn sim_with_segments(count: u64) -> Sim {
-    let sim = Sim::new(count);
-    for offset in 0..count {
-        let stored =
-            stamp_batch_header(&batch(offset, &[100]), PARTITION_ID, offset, 5_000 + offset);
-        sim.disk().put(log_file(offset), &stored).unwrap();
-    }
-    sim
-}
 
 #[test]
 fn handles_do_not_grow_with_the_number_of_segments() {
     let sim = sim_with_segments(5_000);
     sim.run(async {
         let limits = SharedLimits { open_files: 40, cache_bytes: 0, ..SharedLimits::default() };
-        let opened = open_with_limits(sim.platform(), LogConfig::default(), limits).await;
-        let (log, _) = opened.unwrap();
+        let log = open_limited(sim.platform(), LogConfig::default(), limits).await;
         assert!(sim.disk().open_files() <= 2, "an open partition: {}", sim.disk().open_files());
         let mut next = 0;
         while next < 5_000 {
@@ -33,7 +20,7 @@ fn handles_do_not_grow_with_the_number_of_segments() {
         let mut rng = Rng::new(1);
         for _ in 0..300 {
             let time = From::Timestamp(5_000 + rng.below(5_000));
-            assert_eq!(poll(&log, time, 1, 1).await.unwrap().message_count, 1);
+            assert_eq!(poll_one(&log, time).await.message_count, 1);
             assert!(sim.disk().open_files() <= 42, "{}", sim.disk().open_files());
         }
         assert!(sim.disk().open_files() > 30, "as many as are allowed are kept");
@@ -55,15 +42,12 @@ fn a_descriptor_shortage_returns_errors_and_damages_nothing() {
             sim.run(async {
                 for offset in 0..100 {
                     let got = poll(&log, From::Offset(offset), 1, 1).await;
-                    let is_limit = |error: &corelog_storage::PollError| {
-                        let corelog_storage::PollError::Io(error) = error else { return false };
-                        error.source.raw_os_error() == Some(24)
+                    let is_expected = match &got {
+                        Ok(got) => got.next_offset == offset + 1,
+                        Err(PollError::Io(error)) => error.source.raw_os_error() == Some(24),
+                        Err(_) => false,
                     };
-                    assert!(
-                        got.as_ref().is_ok_and(|got| got.next_offset == offset + 1)
-                            || got.as_ref().is_err_and(is_limit),
-                        "{max}: {got:?}"
-                    );
+                    assert!(is_expected, "{max}: {got:?}");
                 }
                 sim.disk().set_open_files_max(usize::MAX);
                 let _ = log.close().await;
@@ -76,13 +60,9 @@ fn a_descriptor_shortage_returns_errors_and_damages_nothing() {
         let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(report.damage, []);
         for offset in 0..100 {
-            assert_eq!(
-                poll(&log, From::Offset(offset), 1, 1).await.unwrap().next_offset,
-                offset + 1
-            );
+            assert_eq!(poll_one(&log, From::Offset(offset)).await.next_offset, offset + 1);
         }
-        let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
-        assert_eq!(appended.base_offset, 100);
+        assert_eq!(append_one(&log, 1, 10).await, 100);
     });
 }
 
@@ -92,12 +72,10 @@ fn a_descriptor_shortage_returns_errors_and_damages_nothing() {
 fn cached_read_handles_are_closed_when_descriptors_run_out() {
     let sim = sim_with_segments(100);
     sim.run(async {
-        let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-        let opened = Log::open(shared.clone(), default_location(), small_segment_config()).await;
-        let (log, _) = opened.unwrap();
+        let (log, shared) = open_with_shared(&sim, small_segment_config()).await;
         let fill = async |offsets: std::ops::Range<u64>| {
             for offset in offsets {
-                let got = poll(&log, From::Offset(offset), 1, 1).await.unwrap();
+                let got = poll_one(&log, From::Offset(offset)).await;
                 assert_eq!(got.next_offset, offset + 1);
             }
         };
@@ -116,7 +94,7 @@ fn cached_read_handles_are_closed_when_descriptors_run_out() {
         }
         assert!(log.stats().segments > 101, "it rolled: {:?}", log.stats());
         fill(0..30).await;
-        let other = Location { dir: default_location().dir.join("other"), ..default_location() };
+        let other = Location { dir: partition_file("other"), ..default_location() };
         let (other, report) =
             Log::open(shared.clone(), other, small_segment_config()).await.unwrap();
         assert!(report.created && report.damage.is_empty(), "{report:?}");
@@ -141,10 +119,8 @@ fn readers_at_the_tail_are_served_mostly_from_memory() {
             for (reader, next) in at.iter_mut().enumerate() {
                 if (tag + reader) % (1 + reader * 7) == 0 {
                     while *next < log.readable_end() {
-                        *next = poll(&log, From::Offset(*next), 100, 1 << 20)
-                            .await
-                            .unwrap()
-                            .next_offset;
+                        let got = poll(&log, From::Offset(*next), 100, 1 << 20).await.unwrap();
+                        *next = got.next_offset;
                     }
                 }
             }
@@ -172,16 +148,9 @@ fn buffers_stay_within_the_limits_whatever_the_number_of_partitions() {
         let sim = Sim::new(count);
         sim.run(async {
             let shared = Shared::new(sim.platform().clone(), limits.clone());
-            let mut logs = Vec::new();
-            for partition in 0..count {
-                let dir = default_location().dir.with_file_name(partition.to_string());
-                let place = Location { dir, partition_id: partition as u32, ..default_location() };
-                let config =
-                    LogConfig { flush_after: Duration::from_secs(60), ..small_segment_config() };
-                let opened = Partition::open(shared.clone(), place, config).await;
-                let (log, _): (Log, _) = opened.unwrap();
-                logs.push(log);
-            }
+            let config =
+                LogConfig { flush_after: Duration::from_secs(60), ..small_segment_config() };
+            let logs = open_partitions(&shared, count as usize, &config).await;
             let mut rng = Rng::new(count);
             for round in 0..3_000 / count + 2 {
                 for log in &logs {
@@ -200,9 +169,7 @@ fn buffers_stay_within_the_limits_whatever_the_number_of_partitions() {
                 let read = sim.disk().read_bytes_held();
                 assert!(read <= (4 << 20) + (2 << 20), "{read} bytes of reads are held");
             }
-            for log in &logs {
-                log.flush(Ack::Written).await.unwrap();
-            }
+            flush_all(&logs, Ack::Written).await;
             sim.clock().sleep(Duration::from_secs(2)).await;
             // When idle, only the cache and one tail block per partition remain.
             let held = sim.disk().buffers().used() as u64;

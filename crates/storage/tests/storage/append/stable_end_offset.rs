@@ -3,16 +3,18 @@
 
 use crate::common::*;
 
+/// Returns a simulator with a killed log whose third batch is unreadable.
+fn killed_log_with_bad_sector(seed: u64) -> Sim {
+    let sim = Sim::new(seed);
+    let model = append_batches_and_kill(&sim, LogConfig::default(), &[5_000; 5]);
+    inject_bad_sector(&sim, batch_positions(&model)[2]);
+    sim
+}
+
 #[test]
 fn the_end_offset_does_not_move_back_when_unreadable_bytes_become_readable() {
     for close in [true, false] {
-        let sim = Sim::new(1);
-        let model = append_batches_and_kill(&sim, LogConfig::default(), &[5_000; 5]);
-        let at: u64 = model.batches[..2].iter().map(|(bytes, _)| bytes.len() as u64).sum();
-        let at = at.next_multiple_of(4096);
-        let fault =
-            Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(0))).over(at..at + 1);
-        sim.disk().inject(fault.for_ever());
+        let sim = killed_log_with_bad_sector(1);
         let end = sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
             let end = log.watermarks().appended();
@@ -36,23 +38,11 @@ fn the_end_offset_does_not_move_back_when_unreadable_bytes_become_readable() {
 /// recovery must not choose a lower one.
 #[test]
 fn the_end_offset_does_not_move_back_when_segment_creation_lacks_space() {
-    let killed = |seed| {
-        let sim = Sim::new(seed);
-        let model = append_batches_and_kill(&sim, LogConfig::default(), &[5_000; 5]);
-        let at: u64 = model.batches[..2].iter().map(|(bytes, _)| bytes.len() as u64).sum();
-        let at = at.next_multiple_of(4096);
-        let fault =
-            Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(0))).over(at..at + 1);
-        sim.disk().inject(fault.for_ever());
-        sim
-    };
-    let sim = killed(2);
-    let end =
-        sim.run(async { open(sim.platform(), LogConfig::default()).await.watermarks().appended() });
+    let sim = killed_log_with_bad_sector(2);
+    let end = sim.run(open(sim.platform(), LogConfig::default())).watermarks().appended();
     for close in [false, true] {
-        let sim = killed(2);
-        let no_space = Fault::fail(errno::ENOSPC).of(IoOp::Open).on(file_name(&log_file(end)));
-        sim.disk().inject(no_space.for_ever());
+        let sim = killed_log_with_bad_sector(2);
+        fail_all(&sim, errno::ENOSPC, IoOp::Open, file_name(&log_file(end)));
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert!(report.read_only && !sim.disk().exists(log_file(end)));

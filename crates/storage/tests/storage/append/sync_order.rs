@@ -38,13 +38,9 @@ fn recovered_batches_are_synced_before_they_are_served_or_marked_durable() {
             }
             assert!(marked.ended.is_some(), "the mark is stored before recovery ends");
             // The batches that are visible now must survive an immediate power cut.
-            for seed in 0..20 {
-                let other = Sim::from_image(seed, &sim.disk().image_of_power_cut(seed));
-                other.run(async {
-                    let log = open(other.platform(), config.clone()).await;
-                    model.assert_matches(&log, &mut Rng::new(seed)).await;
-                });
-            }
+            check_after_power_cuts(&sim, 0..20, &config, async |log, seed| {
+                model.assert_matches(&log, &mut Rng::new(seed)).await;
+            });
             model.assert_matches(&log, &mut Rng::new(1)).await;
         });
     }

@@ -2,22 +2,8 @@
 //! and the durable bytes of a block survive when the block is rewritten.
 
 use crate::common::*;
-use corelog_format::{Expect, Step, scan};
 use corelog_io::{BLOCK, align_up};
 use corelog_testkit::sampled_or_all_cases;
-
-/// Returns the position at which an external reader finds the end of the batches. Panics unless
-/// only zeros follow.
-fn batches_end_position(bytes: &[u8]) -> u64 {
-    for step in scan(bytes, 0, Expect::default()) {
-        match step {
-            Step::Batch { .. } => {}
-            Step::End { at } => return at,
-            other => panic!("{other:?}"),
-        }
-    }
-    unreachable!("a scan always yields `Step::End`")
-}
 
 #[test]
 fn a_scan_finds_the_end_of_the_data_for_every_batch_length() {
@@ -30,13 +16,12 @@ fn a_scan_finds_the_end_of_the_data_for_every_batch_length() {
         sim.run(async {
             let log = open(sim.platform(), config()).await;
             for (tag, len) in [(1, size), (2, 30)] {
-                let bytes = batch(tag, &[len]);
-                model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+                model.append(&log, batch(tag, &[len]), Ack::Durable).await;
                 let end = *batch_positions(&model).last().unwrap();
                 // Check the file as a concurrent reader sees it, and as it would be after a power
                 // cut now.
                 let file = sim.disk().contents(log_file(0)).unwrap();
-                assert_eq!(batches_end_position(&file), end, "size {size}");
+                assert_eq!(end_of_batches(&file).0, end, "size {size}");
                 assert!(file.len() as u64 >= align_up(end), "whole blocks are written");
                 let durable = sim.disk().durable_contents(log_file(0)).unwrap();
                 assert!(durable[..end as usize] == file[..end as usize], "size {size}");
@@ -68,10 +53,14 @@ fn durable_bytes_survive_a_torn_rewrite_of_their_block() {
             let mut model = LogModel::default();
             let log = sim.run(async {
                 let log = open(sim.platform(), config.clone()).await;
-                for tag in 0..rng.between(1, 4) {
-                    let bytes = batch(tag, &[rng.below(1_200) as usize]);
-                    model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
-                }
+                model
+                    .append_batches(
+                        &log,
+                        0..rng.between(1, 4),
+                        &[rng.below(1_200) as usize],
+                        Ack::Durable,
+                    )
+                    .await;
                 log
             });
             let end = *batch_positions(&model).last().unwrap();
@@ -82,30 +71,22 @@ fn durable_bytes_survive_a_torn_rewrite_of_their_block() {
             let reply = append(&log, &next, Ack::Durable);
             sim.run_until_halt(rng.below(12), std::future::pending::<()>());
             drop(log);
-            match seed % 2 {
-                0 => sim.disk().power_cut(seed),
-                _ => sim.disk().process_kill(seed),
-            }
+            crash(&sim, seed % 2 == 0, seed);
             sim.run(async {
                 let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
                 assert_eq!(report.damage, [], "seed {seed}");
                 let all = log.watermarks().appended();
+                let acknowledged = model.end_offset() + u64::from(reply.ok().is_some());
                 assert!(
-                    all >= model.end_offset() && all <= model.end_offset() + 1,
+                    (acknowledged..=model.end_offset() + 1).contains(&all),
                     "seed {seed}: {all}"
-                );
-                assert!(
-                    reply.ok().is_none() || all > model.end_offset(),
-                    "seed {seed}: acknowledged"
                 );
                 kept[usize::from(all > model.end_offset())] += 1;
                 model.add_unacknowledged_batches(&log).await;
                 model.assert_matches(&log, &mut Rng::new(seed)).await;
                 // This append rewrites the tail block again, now after recovery.
-                let bytes = batch(7, &[30]);
-                let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
+                let appended = model.append(&log, batch(7, &[30]), Ack::Durable).await;
                 assert_eq!(appended.base_offset, all);
-                model.push(bytes, appended);
                 model.assert_matches(&log, &mut Rng::new(seed)).await;
             });
             sim.disk().power_cut(seed);

@@ -1,10 +1,6 @@
 //! The write budget that the partitions of a shard share. It bounds the bytes in flight, and every
 //! queued write eventually gets its turn.
 
-use std::cell::Cell;
-use std::future::Future;
-use std::rc::Rc;
-
 use crate::common::*;
 use corelog_storage::AdmittedBatch;
 
@@ -13,41 +9,13 @@ fn one_write_in_flight_limits() -> SharedLimits {
     SharedLimits { flying_bytes: 1, write_bytes: 64 << 10, ..SharedLimits::default() }
 }
 
-async fn open_partitions(sim: &Sim, count: u32, limits: SharedLimits) -> Vec<Log> {
+async fn open_logs(sim: &Sim, count: usize, limits: SharedLimits) -> Vec<Log> {
     let shared = Shared::new(sim.platform().clone(), limits);
-    let mut logs = Vec::new();
-    for number in 0..count {
-        let dir = default_location().dir.with_file_name(number.to_string());
-        let place = Location { dir, partition_id: number, ..default_location() };
-        let opened = Log::open(shared.clone(), place, small_segment_config()).await;
-        logs.push(opened.expect("the partition opens").0);
-    }
-    logs
+    open_partitions(&shared, count, &small_segment_config()).await
 }
 
 fn append_with_written_ack(log: &Log, tag: u64, bytes: usize) -> AppendReply {
-    let reply = AppendReply::default();
-    let batch = AdmittedBatch::admit(batch(tag, &[bytes])).unwrap();
-    log.append(batch, Ack::Written, reply.clone());
-    reply
-}
-
-/// Returns the peak number of writes in flight while `body` runs, sampled every microsecond.
-async fn peak_writes_in_flight(sim: &Sim, logs: &[Log], body: impl Future<Output = ()>) -> usize {
-    let peak = Rc::new(Cell::new(0));
-    let stop = Rc::new(Cell::new(false));
-    let watch = (logs.to_vec(), Rc::clone(&peak), Rc::clone(&stop), sim.clock().clone());
-    sim.platform().spawn().spawn(async move {
-        let (logs, peak, stop, clock) = watch;
-        while !stop.get() {
-            let now = logs.iter().map(|log| log.stats().writes_in_flight).sum();
-            peak.set(peak.get().max(now));
-            clock.sleep(Duration::from_micros(1)).await;
-        }
-    });
-    body.await;
-    stop.set(true);
-    peak.get()
+    append(log, &batch(tag, &[bytes]), Ack::Written)
 }
 
 #[test]
@@ -55,19 +23,19 @@ fn partitions_share_the_write_budget_and_all_appends_complete() {
     let peak_and_waits = |limits: SharedLimits| {
         let sim = Sim::new(31);
         sim.run(async {
-            let logs = open_partitions(&sim, 5, limits).await;
+            let logs = open_logs(&sim, 5, limits).await;
             let mut replies = Vec::new();
+            let watched = logs.clone();
+            let in_flight = move || watched.iter().map(|log| log.stats().writes_in_flight).sum();
             // Each partition fills three segments, so it rolls while others hold the write budget.
-            let peak = peak_writes_in_flight(&sim, &logs, async {
+            let work = async {
                 for tag in 0..12 {
                     replies
                         .extend(logs.iter().map(|log| append_with_written_ack(log, tag, 250_000)));
                 }
-                for log in &logs {
-                    log.flush(Ack::Written).await.unwrap();
-                }
-            });
-            let peak = peak.await;
+                flush_all(&logs, Ack::Written).await;
+            };
+            let ((), peak) = sample_peak(&sim, Duration::from_micros(1), in_flight, work).await;
             let waits: u64 = logs.iter().map(|log| log.stats().room_waits).sum();
             for reply in &replies {
                 assert!(reply.ok().is_some(), "{:?}", reply.get());
@@ -95,7 +63,7 @@ fn partitions_share_the_write_budget_and_all_appends_complete() {
 fn a_close_waits_for_appends_that_are_queued_for_the_write_budget() {
     let sim = Sim::new(32);
     sim.run(async {
-        let logs = open_partitions(&sim, 1, one_write_in_flight_limits()).await;
+        let logs = open_logs(&sim, 1, one_write_in_flight_limits()).await;
         sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Write).times(1));
         let replies: Vec<_> =
             (0..3).map(|tag| append_with_written_ack(&logs[0], tag, 150_000)).collect();
@@ -111,11 +79,9 @@ fn a_write_that_fails_or_panics_releases_its_write_budget() {
     for (seed, panics) in [(33, false), (34, true)] {
         let sim = Sim::new(seed);
         sim.run(async {
-            let logs = open_partitions(&sim, 4, one_write_in_flight_limits()).await;
+            let logs = open_logs(&sim, 4, one_write_in_flight_limits()).await;
             logs.iter().for_each(|log| drop(append_with_written_ack(log, 0, 10)));
-            for log in &logs {
-                log.flush(Ack::Written).await.unwrap();
-            }
+            flush_all(&logs, Ack::Written).await;
             if panics {
                 let batch = AdmittedBatch::admit(batch(1, &[10])).unwrap();
                 logs[0].append(batch, Ack::Written, AppendReply::panicking());
@@ -148,7 +114,7 @@ fn acknowledgements_arrive_in_append_order() {
     sim.run(async {
         let mut rng = Rng::new(35);
         let limits = SharedLimits { flying_bytes: 4 << 10, ..one_write_in_flight_limits() };
-        let logs = open_partitions(&sim, 3, limits).await;
+        let logs = open_logs(&sim, 3, limits).await;
         let mut sent: Vec<Vec<AppendReply>> = vec![Vec::new(); logs.len()];
         for tag in 0..60 {
             let at = rng.index(logs.len());
@@ -162,8 +128,6 @@ fn acknowledgements_arrive_in_append_order() {
                 assert!(replies[acknowledged..].iter().all(|reply| reply.get().is_none()));
             }
         }
-        for log in &logs {
-            log.close().await.unwrap();
-        }
+        close_all(&logs).await;
     });
 }

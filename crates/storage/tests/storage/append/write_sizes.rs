@@ -16,10 +16,9 @@ fn streaming_writes_and_allocations_are_aligned_to_the_maximum_write_size() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        let odd = batch(1, &[13_000]);
         let long = batch(2, &[700_000]);
         let mut model = LogModel::default();
-        model.push(odd.clone(), append_and_flush(&log, &odd, Ack::Written).await);
+        model.append(&log, batch(1, &[13_000]), Ack::Written).await;
         let replies: Vec<AppendReply> =
             (0..40).map(|_| append(&log, &long, Ack::Written)).collect();
         log.flush(Ack::Written).await.unwrap();
@@ -39,9 +38,7 @@ fn a_single_batch_below_the_write_size_takes_one_write_at_any_position() {
     let sim = Sim::new(2);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        for tag in 0..6 {
-            append_and_flush(&log, &batch(tag, &[700_000]), Ack::Written).await;
-        }
+        append_batches(&log, 0..6, &[700_000], Ack::Written).await;
         assert_eq!(log.stats().writes, 6);
     });
 }
@@ -77,9 +74,7 @@ fn large_durable_batches_are_written_once() {
     sim.run(async {
         let log =
             open(sim.platform(), LogConfig { enforce_fsync: true, ..LogConfig::default() }).await;
-        for tag in 0..20 {
-            append_and_flush(&log, &batch(tag, &[1_000_000]), Ack::Durable).await;
-        }
+        append_batches(&log, 0..20, &[1_000_000], Ack::Durable).await;
         let stats = log.stats();
         assert!(stats.bytes_written <= stats.bytes * 11 / 10, "{stats:?}");
     });

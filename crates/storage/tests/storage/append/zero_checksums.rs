@@ -41,11 +41,10 @@ fn a_frame_whose_checksum_is_zero_is_stored_and_recovered() {
         let limits = SharedLimits { cache_bytes, ..SharedLimits::default() };
         let mut model = LogModel::default();
         sim.run(async {
-            let opened = open_with_limits(sim.platform(), LogConfig::default(), limits).await;
-            let (log, _) = opened.unwrap();
+            let log = open_limited(sim.platform(), LogConfig::default(), limits).await;
             for (tag, ack) in [(0, Ack::Appended), (1, Ack::Written), (2, Ack::Durable)] {
                 for bytes in [batch_with_zero_frame_checksum(), batch(tag, &[0])] {
-                    model.push(bytes.clone(), append_and_flush(&log, &bytes, ack).await);
+                    model.append(&log, bytes, ack).await;
                 }
                 model.assert_matches(&log, &mut Rng::new(tag)).await;
             }
@@ -57,8 +56,7 @@ fn a_frame_whose_checksum_is_zero_is_stored_and_recovered() {
                 let (log, report) = opened.unwrap();
                 assert_eq!((report.damage, report.cut_bytes), (Vec::new(), 0));
                 model.assert_matches(&log, &mut Rng::new(round)).await;
-                let bytes = batch_with_zero_frame_checksum();
-                model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+                model.append(&log, batch_with_zero_frame_checksum(), Ack::Durable).await;
                 log.close().await.unwrap();
             });
             let file = sim.disk().contents(log_file(0)).unwrap();
@@ -84,11 +82,10 @@ fn stored_batch_with_zero_checksum(offset: u64, tag: u64) -> (Bytes, Bytes, Appe
     });
     update_batch_checksum(&mut stored, MESSAGES_PER_BATCH);
     assert_eq!(stored[40..48], [0; 8]);
-    let header = BatchHeader::parse(&stored).unwrap();
-    let BatchHeader { base_offset, base_timestamp, message_count, .. } = header;
+    let appended = appended_of(&BatchHeader::parse(&stored).unwrap());
     let mut sent = sent.to_vec();
     sent[24..32].copy_from_slice(&stored[24..32]);
-    (stored.into(), sent.into(), Appended { base_offset, base_timestamp, message_count })
+    (stored.into(), sent.into(), appended)
 }
 
 #[test]
@@ -111,8 +108,7 @@ fn a_batch_whose_checksum_is_zero_is_found_by_every_lookup() {
                 assert_eq!(got.batches()[0].header().base_timestamp, appended.base_timestamp);
             }
             model.assert_matches(&log, &mut Rng::new(round)).await;
-            let bytes = batch(90 + round, &[30]);
-            model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+            model.append(&log, batch(90 + round, &[30]), Ack::Durable).await;
             if round == 1 {
                 log.close().await.unwrap();
             }

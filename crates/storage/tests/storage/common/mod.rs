@@ -1,18 +1,27 @@
 //! Shared test helpers: a partition on the simulated disk, and a model of its expected contents.
-#![allow(dead_code, unreachable_pub, reason = "each test binary uses its part")]
+#![allow(unreachable_pub, reason = "the tests share these items")]
 
+mod append_history;
+mod damaged_reads;
+mod files;
 pub mod recovery_cases;
+mod simulation;
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use corelog_format::{
-    Batch, BatchBuilder, BatchHeader, Expect, Message, Step, UnverifiedBatch, scan,
-};
+use corelog_format::{Batch, BatchBuilder, BatchHeader, Message, UnverifiedBatch};
 use corelog_storage::{
-    AdmittedBatch, AppendResponder, ConsumerKey, OpenError, OpenReport, Partition, PollQuery,
+    AdmittedBatch, AppendResponder, ConsumerKey, OpenError, OpenReport, Partition, Policy,
+    PollQuery,
 };
+
+pub use self::append_history::*;
+pub use self::damaged_reads::*;
+pub use self::files::*;
+pub use self::simulation::*;
 
 // What nearly every test needs.
 pub use bytes::Bytes;
@@ -67,12 +76,14 @@ pub fn default_location() -> Location {
     }
 }
 
-pub fn log_file(first_offset: u64) -> PathBuf {
-    default_location().dir.join(format!("{first_offset:020}.log"))
+/// The location of one of several partitions of a shard.
+pub fn partition_location(number: usize) -> Location {
+    let dir = default_location().dir.with_file_name(number.to_string());
+    Location { dir, ..default_location() }
 }
 
-pub fn index_file(first_offset: u64) -> PathBuf {
-    default_location().dir.join(format!("{first_offset:020}.index"))
+pub fn dense_index_config() -> LogConfig {
+    LogConfig { index_step: 4096, ..small_segment_config() }
 }
 
 pub fn small_segment_config() -> LogConfig {
@@ -96,6 +107,91 @@ pub async fn open_with_limits(
 
 pub async fn open(platform: &SimPlatform, config: LogConfig) -> Log {
     try_open(platform, config).await.expect("the partition opens").0
+}
+
+pub async fn open_limited(platform: &SimPlatform, config: LogConfig, limits: SharedLimits) -> Log {
+    open_with_limits(platform, config, limits).await.expect("the partition opens").0
+}
+
+/// Opens a log whose written batches do not stay in memory.
+pub async fn open_uncached(platform: &SimPlatform, config: LogConfig) -> Log {
+    open_limited(platform, config, SharedLimits { cache_bytes: 0, ..SharedLimits::default() }).await
+}
+
+pub fn default_shared(sim: &Sim) -> Shared<SimPlatform> {
+    Shared::new(sim.platform().clone(), SharedLimits::default())
+}
+
+pub async fn open_at(shared: &Shared<SimPlatform>, location: Location, config: LogConfig) -> Log {
+    Log::open(shared.clone(), location, config).await.expect("the partition opens").0
+}
+
+pub async fn open_with_shared(sim: &Sim, config: LogConfig) -> (Log, Shared<SimPlatform>) {
+    let shared = default_shared(sim);
+    (open_at(&shared, default_location(), config).await, shared)
+}
+
+/// Opens `count` partitions, each at its [`partition_location`].
+pub async fn open_partitions(
+    shared: &Shared<SimPlatform>,
+    count: usize,
+    config: &LogConfig,
+) -> Vec<Log> {
+    let mut logs = Vec::new();
+    for number in 0..count {
+        logs.push(open_at(shared, partition_location(number), config.clone()).await);
+    }
+    logs
+}
+
+pub async fn flush_all(logs: &[Log], ack: Ack) {
+    for log in logs {
+        log.flush(ack).await.unwrap();
+    }
+}
+
+pub async fn close_all(logs: &[Log]) {
+    for log in logs {
+        log.close().await.unwrap();
+    }
+}
+
+/// Sets the default policy, with `change` applied to it.
+pub fn set_policy_with(log: &Log, change: impl FnOnce(&mut Policy)) {
+    let mut policy = Policy::default();
+    change(&mut policy);
+    log.set_policy(policy);
+}
+
+/// Builds a producer's batch of one message.
+pub fn batch_of(message: Message<'_>) -> Bytes {
+    let mut builder = BatchBuilder::new();
+    builder.push(message).unwrap();
+    builder.finish().unwrap().into()
+}
+
+/// Returns a batch of one message with the given offset and timestamp, as a server stores it.
+pub fn stored_batch(offset: u64, time: u64, tag: u64) -> Bytes {
+    stamp_batch_header(&batch(tag, &[100]), PARTITION_ID, offset, time)
+}
+
+/// Returns a header of this partition that belongs to no batch.
+pub fn forged_header(base_offset: u64, batch_length: u64) -> BatchHeader {
+    BatchHeader {
+        partition_id: u64::from(PARTITION_ID),
+        base_offset,
+        base_timestamp: 1,
+        origin_timestamp: 1,
+        batch_length,
+        batch_checksum: 1,
+        message_count: 1,
+    }
+}
+
+/// Returns the result of the append that stored the batch with this header.
+pub fn appended_of(header: &BatchHeader) -> Appended {
+    let BatchHeader { base_offset, base_timestamp, message_count, .. } = *header;
+    Appended { base_offset, base_timestamp, message_count }
 }
 
 /// Builds a producer's batch with one message per payload size. `tag` seeds the contents.
@@ -133,6 +229,27 @@ pub async fn append_and_flush(log: &Log, bytes: &Bytes, ack: Ack) -> Appended {
     reply.get().expect("a flush covers what was appended before it").unwrap()
 }
 
+/// Appends one durable message of `len` bytes, and returns its offset.
+pub async fn append_one(log: &Log, tag: u64, len: usize) -> u64 {
+    append_and_flush(log, &batch(tag, &[len]), Ack::Durable).await.base_offset
+}
+
+/// Appends one batch per tag, one after the other, and returns a model of them.
+pub async fn append_batches(log: &Log, tags: Range<u64>, sizes: &[usize], ack: Ack) -> LogModel {
+    let mut model = LogModel::default();
+    model.append_batches(log, tags, sizes, ack).await;
+    model
+}
+
+/// Appends one batch of one message per payload size, and returns a model of them.
+pub async fn append_sizes(log: &Log, payload_sizes: &[usize], ack: Ack) -> LogModel {
+    let mut model = LogModel::default();
+    for (tag, len) in (0..).zip(payload_sizes) {
+        model.append(log, batch(tag, &[*len]), ack).await;
+    }
+    model
+}
+
 pub fn query(from: From, max_messages: u32, max_bytes: usize) -> PollQuery {
     PollQuery::new(from, max_messages, max_bytes)
 }
@@ -152,6 +269,11 @@ pub async fn poll(
         message_count: polled.messages,
         next_offset: polled.next_offset,
     })
+}
+
+/// Polls one message, which must not fail.
+pub async fn poll_one(log: &Log, from: From) -> PollResult {
+    poll(log, from, 1, 1).await.unwrap()
 }
 
 /// Asserts that polls from the beginning return exactly the messages at `offsets`, and that the log
@@ -202,8 +324,41 @@ impl LogModel {
         self.batches.push((bytes, appended));
     }
 
+    /// Appends a batch to the log and to the model, as [`append_and_flush`] does.
+    pub async fn append(&mut self, log: &Log, bytes: Bytes, ack: Ack) -> Appended {
+        let appended = append_and_flush(log, &bytes, ack).await;
+        self.push(bytes, appended);
+        appended
+    }
+
+    /// Appends one batch per tag, with one message per payload size.
+    pub async fn append_batches(&mut self, log: &Log, tags: Range<u64>, sizes: &[usize], ack: Ack) {
+        for tag in tags {
+            self.append(log, batch(tag, sizes), ack).await;
+        }
+    }
+
+    /// Appends `count` durable batches of one message. 18 of them fill a small segment.
+    pub async fn fill(&mut self, log: &Log, count: u64) {
+        let first = self.end_offset();
+        self.append_batches(log, first..first + count, &[60_000], Ack::Durable).await;
+    }
+
+    /// Asserts that each polled batch equals the model's batch at its offset.
+    pub fn assert_contains(&self, got: &PollResult) {
+        for served in got.batches() {
+            let at = self.batches.partition_point(|(_, it)| it.base_offset < served.first_offset());
+            let (bytes, appended) = &self.batches[at];
+            assert_same_batch(&served, bytes, *appended);
+        }
+    }
+
     pub fn end_offset(&self) -> u64 {
         self.batches.last().map_or(0, |(_, a)| a.base_offset + u64::from(a.message_count))
+    }
+
+    pub fn base_offsets(&self) -> Vec<u64> {
+        self.batches.iter().map(|(_, appended)| appended.base_offset).collect()
     }
 
     /// Adds the batches that the log holds beyond the model's end. Their appends were never
@@ -211,9 +366,7 @@ impl LogModel {
     pub async fn add_unacknowledged_batches(&mut self, log: &Log) {
         while self.end_offset() < log.watermarks().appended() {
             let got = poll(log, From::Offset(self.end_offset()), 1, 1).await.unwrap();
-            let header = *got.batches()[0].header();
-            let BatchHeader { base_offset, base_timestamp, message_count, .. } = header;
-            let appended = Appended { base_offset, base_timestamp, message_count };
+            let appended = appended_of(got.batches()[0].header());
             self.push(got.bytes.into(), appended);
         }
     }
@@ -262,24 +415,6 @@ pub fn assert_same_batch(served: &Batch<'_>, bytes: &Bytes, appended: Appended) 
     assert_eq!(&served.bytes()[256..], &bytes[256..], "frames byte for byte");
 }
 
-/// Returns the base offset of each batch in a segment file, using the dump tool's scan. Panics if
-/// the file does not end cleanly.
-pub fn batch_offsets_in(bytes: &[u8]) -> Vec<u64> {
-    let mut offsets = Vec::new();
-    for step in scan(bytes, 0, Expect::default()) {
-        match step {
-            Step::Batch { batch, .. } => offsets.push(batch.header().base_offset),
-            Step::End { .. } => break,
-            other => panic!("not clean: {other:?}"),
-        }
-    }
-    offsets
-}
-
-pub fn file_name(path: &Path) -> String {
-    path.file_name().unwrap().to_str().unwrap().to_owned()
-}
-
 /// Opens the log, appends one batch per payload size, and closes it, which makes the batches
 /// durable.
 pub async fn append_batches_and_close(
@@ -288,14 +423,14 @@ pub async fn append_batches_and_close(
     payload_sizes: &[usize],
 ) -> LogModel {
     let log = open(platform, config).await;
-    let mut model = LogModel::default();
-    for (tag, len) in payload_sizes.iter().enumerate() {
-        let bytes = batch(tag as u64, &[*len]);
-        let appended = append_and_flush(&log, &bytes, Ack::Written).await;
-        model.push(bytes, appended);
-    }
+    let model = append_sizes(&log, payload_sizes, Ack::Written).await;
     log.close().await.unwrap();
     model
+}
+
+/// Runs `append_batches_and_close` to its end.
+pub fn write_closed_log(sim: &Sim, config: LogConfig, payload_sizes: &[usize]) -> LogModel {
+    sim.run(append_batches_and_close(sim.platform(), config.clone(), payload_sizes))
 }
 
 /// Like `append_batches_and_close`, but kills the process instead of closing, so the durable mark
@@ -303,13 +438,7 @@ pub async fn append_batches_and_close(
 pub fn append_batches_and_kill(sim: &Sim, config: LogConfig, payload_sizes: &[usize]) -> LogModel {
     let model = sim.run(async {
         let log = open(sim.platform(), config).await;
-        let mut model = LogModel::default();
-        for (tag, len) in payload_sizes.iter().enumerate() {
-            let bytes = batch(tag as u64, &[*len]);
-            let appended = append_and_flush(&log, &bytes, Ack::Written).await;
-            model.push(bytes, appended);
-        }
-        model
+        append_sizes(&log, payload_sizes, Ack::Written).await
     });
     sim.disk().process_kill(1);
     model
@@ -329,11 +458,12 @@ pub async fn log_with_messages(sim: &Sim, messages: u64) -> Log {
     log
 }
 
-/// Returns the first offsets of the segments in the partition's directory.
-pub fn segment_offsets(sim: &Sim) -> Vec<u64> {
-    let names = sim.disk().files();
-    let names = names.iter().filter(|p| p.parent() == Some(&default_location().dir));
-    names.filter_map(|p| file_name(p).strip_suffix(".log")?.parse().ok()).collect()
+/// Opens a log with small segments, and calls [`LogModel::fill`].
+pub async fn filled_log(sim: &Sim, batches: u64) -> (Log, LogModel) {
+    let log = open(sim.platform(), small_segment_config()).await;
+    let mut model = LogModel::default();
+    model.fill(&log, batches).await;
+    (log, model)
 }
 
 /// Returns the start position of each of the model's batches, followed by the end position of the
@@ -358,26 +488,18 @@ pub fn assert_recovers_prefix(sim: &Sim, model: &LogModel, surviving_batches: us
         let mut left = LogModel { batches: model.batches[..surviving_batches].to_vec() };
         assert_eq!(log.watermarks().appended(), left.end_offset(), "{what}");
         let len = sim.disk().durable_contents(log_file(0)).unwrap().len() as u64;
-        assert_eq!(
-            len,
-            *batch_positions(&left).last().unwrap(),
-            "{what}: the torn tail is durably truncated"
-        );
+        let end = *batch_positions(&left).last().unwrap();
+        assert_eq!(len, end, "{what}: the torn tail is durably truncated");
         left.assert_matches(&log, &mut Rng::new(1)).await;
-        let bytes = batch(999, &[100]);
-        let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
-        assert_eq!(appended.base_offset, left.end_offset(), "{what}");
-        left.push(bytes, appended);
+        let end = left.end_offset();
+        let appended = left.append(&log, batch(999, &[100]), Ack::Durable).await;
+        assert_eq!(appended.base_offset, end, "{what}");
         log.close().await.unwrap();
         let log = open(platform, LogConfig::default()).await;
         left.assert_matches(&log, &mut Rng::new(2)).await;
         log.close().await.unwrap();
-        let file = sim.disk().contents(log_file(0)).unwrap();
-        assert_eq!(
-            batch_offsets_in(&file).len(),
-            surviving_batches + 1,
-            "{what}: nothing of the tail came back"
-        );
+        let stored = batch_offsets_in(&sim.disk().contents(log_file(0)).unwrap()).len();
+        assert_eq!(stored, surviving_batches + 1, "{what}: nothing of the tail came back");
     });
 }
 

@@ -3,7 +3,7 @@
 
 use std::ops::RangeInclusive;
 
-use corelog_format::{Manifest, Mark, SLOT_LEN};
+use corelog_format::{Manifest, Mark};
 use corelog_io::sim::Image;
 use corelog_storage::{MANIFEST_FILE, OpenDamage};
 
@@ -55,20 +55,16 @@ struct CaseBuilder {
 impl CaseBuilder {
     fn new(sizes: &[usize], previous_run: PreviousShutdown) -> CaseBuilder {
         let sim = Sim::new(11);
-        let mut model = LogModel::default();
-        sim.run(async {
+        let model = sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
             if previous_run == PreviousShutdown::KilledBeforeMarkAdvanced {
-                let full = Fault::fail(errno::ENOSPC).of(IoOp::Open).on(MANIFEST_FILE);
-                sim.disk().inject(full.for_ever());
+                fail_all(&sim, errno::ENOSPC, IoOp::Open, MANIFEST_FILE);
             }
-            for (tag, len) in sizes.iter().enumerate() {
-                let bytes = batch(tag as u64, &[*len]);
-                model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
-            }
+            let model = append_sizes(&log, sizes, Ack::Durable).await;
             if previous_run == PreviousShutdown::Closed {
                 log.close().await.unwrap();
             }
+            model
         });
         sim.disk().process_kill(1);
         sim.disk().lift_all();
@@ -87,12 +83,6 @@ impl CaseBuilder {
 
     fn delete(&self, path: PathBuf) {
         self.sim.disk().delete(path).unwrap();
-    }
-
-    fn corrupt_manifest(&self) {
-        for slot in [0, SLOT_LEN as u64] {
-            self.sim.disk().flip_bit(manifest_path(), slot + 20, 1).unwrap();
-        }
     }
 
     /// Creates a segment at offset 9, which leaves a gap after the end of the log. Returns the
@@ -138,10 +128,6 @@ impl CaseBuilder {
     }
 }
 
-fn manifest_path() -> PathBuf {
-    default_location().dir.join(MANIFEST_FILE)
-}
-
 /// Returns the row names of the recovery table in `INTERNALS.md`.
 pub fn recovery_table_row_names() -> Vec<&'static str> {
     let document = include_str!("../../../INTERNALS.md");
@@ -169,11 +155,8 @@ fn case_above_durable_mark(row: &'static str) -> Option<RecoveryCase> {
         }
         "torn tail" => {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, KilledBeforeMarkAdvanced);
-            builder
-                .sim
-                .disk()
-                .zero(log_file(1), builder.position_of(2)..builder.position_of(3))
-                .unwrap();
+            let third_batch = builder.position_of(2)..builder.position_of(3);
+            builder.sim.disk().zero(log_file(1), third_batch).unwrap();
             let (stray, _) = builder.add_stray_segment();
             let quarantined = vec![builder.frames_of(3), stray.slice(256..)];
             RecoveryCase {
@@ -287,7 +270,7 @@ fn case_without_durable_mark(row: &'static str) -> Option<RecoveryCase> {
         }
         "damage without a mark" => {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
-            builder.corrupt_manifest();
+            corrupt_both_manifest_slots(&builder.sim);
             builder.sim.disk().flip_bit(log_file(1), builder.position_of(3) + 300, 3).unwrap();
             let damage = &["Manifest", "Corrupt"];
             // The damaged batch is the last one and the manifest is corrupt, so recovery can learn
@@ -304,7 +287,7 @@ fn case_without_durable_mark(row: &'static str) -> Option<RecoveryCase> {
         }
         "no log left" => {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
-            builder.corrupt_manifest();
+            corrupt_both_manifest_slots(&builder.sim);
             builder.delete(log_file(0));
             builder.delete(log_file(1));
             RecoveryCase {
@@ -367,15 +350,13 @@ impl RecoveryCase {
                 assert_eq!(damage, self.expected_damage_kinds, "{what}");
             }
             assert!(!report.read_only, "{what}");
-            self.check_served_batches(&log, &served, what).await;
+            check_served_batches(&log, &served, what).await;
             let end = log.watermarks().appended();
             assert!(self.allowed_next_offsets.contains(&end), "{what}: continues at {end}");
-            let bytes = batch(99, &[10]);
-            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
+            let appended = served.append(&log, batch(99, &[10]), Ack::Durable).await;
             assert_eq!(appended.base_offset, end, "{what}");
             let before = self.expected_batches.batches.last().map_or(0, |(_, a)| a.base_timestamp);
             assert!(appended.base_timestamp > before, "{what}: timestamps increase");
-            served.push(bytes, appended);
         });
         sim.disk().process_kill(7);
         let logs_now = segment_offsets(sim);
@@ -387,7 +368,7 @@ impl RecoveryCase {
         sim.run(async {
             let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
             assert_eq!((report.cut_bytes, report.quarantined.len()), (0, 0), "{what}: once");
-            self.check_served_batches(&log, &served, what).await;
+            check_served_batches(&log, &served, what).await;
             assert_eq!(log.watermarks().appended(), served.end_offset(), "{what}: opened again");
             log.close().await.unwrap();
             let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
@@ -413,37 +394,10 @@ impl RecoveryCase {
         assert_eq!(sim.disk().open_files(), 0, "{what}");
     }
 
-    async fn check_served_batches(&self, log: &Log, served: &LogModel, what: &str) {
-        let mut batches = served.batches.iter();
-        let mut next = 0;
-        while next < log.watermarks().appended() {
-            match poll(log, From::Offset(next), u32::MAX, 3_000_000).await {
-                Ok(got) => {
-                    for batch in got.batches() {
-                        let (bytes, appended) = batches.next().expect("nothing but what is served");
-                        assert_same_batch(&batch, bytes, *appended);
-                    }
-                    assert!(got.next_offset > next, "{what}");
-                    next = got.next_offset;
-                }
-                Err(
-                    PollError::Corrupt { resume_offset, .. }
-                    | PollError::Unreadable { resume_offset, .. },
-                ) => {
-                    let resume = resume_offset.unwrap_or(u64::MAX);
-                    assert!(resume > next, "{what}: the resume offset advances");
-                    next = resume;
-                }
-                Err(error) => panic!("{what}: {error}"),
-            }
-        }
-        assert_eq!(batches.count(), 0, "{what}: everything that verifies is served");
-    }
-
     /// Checks that the quarantine holds each expected batch exactly once, with no partial copies
     /// and no preallocated zeros.
     fn check_quarantine(&self, sim: &Sim, what: &str) {
-        let dir = default_location().dir.join("quarantine");
+        let dir = partition_file("quarantine");
         let files = sim.disk().files().into_iter().filter(|path| path.starts_with(&dir));
         let (altered, names): (Vec<PathBuf>, _) =
             files.partition(|path| file_name(path).ends_with(".altered"));
@@ -470,9 +424,15 @@ impl RecoveryCase {
     }
 }
 
+async fn check_served_batches(log: &Log, expected: &LogModel, what: &str) {
+    let read = read_skipping_damage(log, what).await;
+    assert_eq!(read.offsets(), expected.base_offsets(), "{what}: all that verifies is served");
+    read.polls.iter().for_each(|got| expected.assert_contains(got));
+}
+
 /// Checks that a partition that was opened read-only serves polls and refuses appends.
 pub async fn check_read_only(case: &RecoveryCase, log: &Log, what: &str) {
-    case.check_served_batches(log, &case.expected_batches, what).await;
+    check_served_batches(log, &case.expected_batches, what).await;
     let refused = append(log, &batch(5, &[10]), Ack::Appended);
     let error = refused.get().expect("refused at once");
     assert!(matches!(error, Err(AppendError::Poisoned(_))), "{what}: {error:?}");

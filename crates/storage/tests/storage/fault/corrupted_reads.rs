@@ -1,7 +1,7 @@
 //! One read returns wrong bytes although the file is intact. No data is lost, whichever read is
 //! affected.
 
-use corelog_storage::{OnGap, Policy};
+use corelog_storage::OnGap;
 
 use crate::common::*;
 
@@ -20,8 +20,7 @@ fn assert_survives_each_bad_read(prepare: impl Fn(&Sim) -> LogModel) {
             sim.disk().lift(fault);
             assert_eq!(log.watermarks().appended(), model.end_offset(), "read {nth}: {report:?}");
             assert!(report.damage.is_empty() && report.quarantined.is_empty(), "{report:?}");
-            let bytes = batch(9, &[10]);
-            model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+            model.append(&log, batch(9, &[10]), Ack::Durable).await;
             log.close().await.unwrap();
             let log = open(sim.platform(), small_segment_config()).await;
             model.assert_matches(&log, &mut Rng::new(seed)).await;
@@ -36,7 +35,7 @@ fn assert_survives_each_bad_read(prepare: impl Fn(&Sim) -> LogModel) {
 #[test]
 fn one_corrupted_read_is_harmless_when_opening_after_a_close() {
     assert_survives_each_bad_read(|sim| {
-        sim.run(append_batches_and_close(sim.platform(), small_segment_config(), &PAYLOAD_SIZES))
+        write_closed_log(sim, small_segment_config(), &PAYLOAD_SIZES)
     });
 }
 
@@ -50,11 +49,7 @@ fn one_corrupted_read_is_harmless_when_opening_after_a_kill() {
 #[test]
 fn one_corrupted_read_is_harmless_when_a_backup_hard_links_the_segment() {
     assert_survives_each_bad_read(|sim| {
-        let model = sim.run(append_batches_and_close(
-            sim.platform(),
-            small_segment_config(),
-            &PAYLOAD_SIZES,
-        ));
+        let model = write_closed_log(sim, small_segment_config(), &PAYLOAD_SIZES);
         sim.disk().hard_link(log_file(0)).unwrap();
         model
     });
@@ -84,11 +79,9 @@ fn one_corrupted_read_does_not_make_a_poll_skip_an_intact_batch() {
         sim.run(async {
             append_batches_and_close(sim.platform(), small_segment_config(), &PAYLOAD_SIZES).await;
             let log = open(sim.platform(), small_segment_config()).await;
-            let mut policy = Policy::default();
-            policy.on_gap = OnGap::Skip;
-            log.set_policy(policy);
+            set_policy_with(&log, |policy| policy.on_gap = OnGap::Skip);
             sim.disk().inject(Fault::flip_read().on(".log"));
-            assert_eq!(poll(&log, From::Offset(1), 1, 1).await.unwrap().next_offset, 2);
+            assert_eq!(poll_one(&log, From::Offset(1)).await.next_offset, 2);
             log.stats().corrupt_reads
         })
     });

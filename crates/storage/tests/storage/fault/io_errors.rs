@@ -14,8 +14,7 @@ fn a_poisoned_partition_keeps_no_buffer_that_its_reopen_may_need() {
     let sim = Sim::new(1);
     sim.run(async {
         let limits = SharedLimits { cache_bytes: 0, write_bytes: 64 << 10, ..Default::default() };
-        let shared = Shared::new(sim.platform().clone(), limits);
-        let (log, _) = Log::open(shared, default_location(), LogConfig::default()).await.unwrap();
+        let log = open_limited(sim.platform(), LogConfig::default(), limits).await;
         append_and_flush(&log, &batch(0, &[100]), Ack::Written).await;
         let idle_bytes = sim.disk().buffers().used();
         let second_write = (64 << 10)..(128 << 10);
@@ -36,12 +35,7 @@ fn a_failed_write_poisons_the_partition_but_earlier_batches_are_served() {
     sim.run(async {
         let disk = sim.disk();
         let log = open(sim.platform(), LogConfig::default()).await;
-        let mut model = LogModel::default();
-        for tag in 0..5 {
-            let bytes = batch(tag, &[1_000]);
-            let appended = append_and_flush(&log, &bytes, Ack::Written).await;
-            model.push(bytes, appended);
-        }
+        let mut model = append_batches(&log, 0..5, &[1_000], Ack::Written).await;
         let fault = disk.inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log").for_ever());
         let replies: Vec<_> =
             (5..9).map(|tag| append(&log, &batch(tag, &[1_000]), Ack::Written)).collect();
@@ -60,12 +54,11 @@ fn a_failed_write_poisons_the_partition_but_earlier_batches_are_served() {
         disk.lift(fault);
         let log = open(sim.platform(), LogConfig::default()).await;
         assert!(log.watermarks().appended() >= 5);
-        let mut served = LogModel { batches: model.batches.clone() };
         let bytes = batch(10, &[10]);
         let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
         if appended.base_offset == 5 {
-            served.push(bytes, appended);
-            served.assert_matches(&log, &mut Rng::new(2)).await;
+            model.push(bytes, appended);
+            model.assert_matches(&log, &mut Rng::new(2)).await;
         }
     });
 }
@@ -96,7 +89,7 @@ fn a_failed_sync_is_not_retried_and_acknowledges_no_append() {
         sim.disk().power_cut(seed);
         sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
-            let got = poll(&log, From::First, 1, 1).await.unwrap();
+            let got = poll_one(&log, From::First).await;
             assert_eq!(got.batches()[0].header().base_timestamp, acked.base_timestamp);
         });
     }
@@ -155,12 +148,7 @@ fn a_failed_segment_creation_is_retried_by_later_appends() {
         sim.run(async {
             let disk = sim.disk();
             let log = open(sim.platform(), small_segment_config()).await;
-            let mut model = LogModel::default();
-            for tag in 0..20 {
-                let bytes = batch(tag, &[60_000]);
-                let appended = append_and_flush(&log, &bytes, Ack::Written).await;
-                model.push(bytes, appended);
-            }
+            let mut model = append_batches(&log, 0..20, &[60_000], Ack::Written).await;
             let fault = disk.inject(Fault::fail(code).of(IoOp::Open).on(".log").for_ever());
             let mut refusals = 0;
             for tag in 20..40 {
@@ -176,11 +164,7 @@ fn a_failed_segment_creation_is_retried_by_later_appends() {
             }
             assert!(refusals > 0);
             disk.lift(fault);
-            for tag in 40..50 {
-                let bytes = batch(tag, &[60_000]);
-                let appended = append_and_flush(&log, &bytes, Ack::Written).await;
-                model.push(bytes, appended);
-            }
+            model.append_batches(&log, 40..50, &[60_000], Ack::Written).await;
             model.assert_matches(&log, &mut Rng::new(1)).await;
         });
     }
@@ -196,12 +180,7 @@ fn index_and_manifest_errors_do_not_affect_appends() {
             for op in [IoOp::Open, IoOp::Write, IoOp::Sync] {
                 disk.inject(Fault::fail(errno::ENOSPC).of(op).on(part).for_ever());
             }
-            let mut model = LogModel::default();
-            for tag in 0..60 {
-                let bytes = batch(tag, &[60_000]);
-                let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
-                model.push(bytes, appended);
-            }
+            let model = append_batches(&log, 0..60, &[60_000], Ack::Durable).await;
             model.assert_matches(&log, &mut Rng::new(1)).await;
             disk.lift_all();
             model
@@ -211,8 +190,7 @@ fn index_and_manifest_errors_do_not_affect_appends() {
             let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
             assert_eq!(report.damage, []);
             model.assert_matches(&log, &mut Rng::new(2)).await;
-            let appended = append_and_flush(&log, &batch(99, &[10]), Ack::Durable).await;
-            assert_eq!(appended.base_offset, model.end_offset());
+            assert_eq!(append_one(&log, 99, 10).await, model.end_offset());
         });
     }
 }
@@ -237,18 +215,11 @@ fn a_failed_directory_sync_during_a_roll_poisons_the_partition() {
 fn a_read_error_is_an_error_and_not_an_empty_poll() {
     let sim = Sim::new(8);
     sim.run(async {
-        let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
-        let (log, _) =
-            open_with_limits(sim.platform(), LogConfig::default(), limits).await.unwrap();
-        let mut model = LogModel::default();
-        for tag in 0..3 {
-            let bytes = batch(tag, &[1_000]);
-            let appended = append_and_flush(&log, &bytes, Ack::Written).await;
-            model.push(bytes, appended);
-        }
+        let log = open_uncached(sim.platform(), LogConfig::default()).await;
+        let model = append_batches(&log, 0..3, &[1_000], Ack::Written).await;
         // The fault must be permanent. A poll retries a failed read with a shorter range, because
         // the bad sector might be after the requested batch.
-        let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log").for_ever());
+        let fault = fail_all(&sim, errno::EIO, IoOp::Read, ".log");
         let error = poll(&log, From::First, 1, 1).await.unwrap_err();
         assert!(error.to_string().contains("read"), "{error}");
         sim.disk().lift(fault);
@@ -282,7 +253,7 @@ fn slow_syncs_block_neither_polls_nor_appends() {
         let appended = append(&log, &batch(200, &[10]), Ack::Appended);
         sim.clock().sleep(Duration::from_millis(1)).await;
         assert!(appended.ok().is_some());
-        assert_eq!(poll(&log, From::Last(1), 1, 1).await.unwrap().message_count, 1);
+        assert_eq!(poll_one(&log, From::Last(1)).await.message_count, 1);
         assert!(sim.clock().elapsed() - before.0 < Duration::from_millis(20));
         log.flush(Ack::Durable).await.unwrap();
         assert!(durable.iter().all(|reply| reply.ok().is_some()));
@@ -299,24 +270,16 @@ fn a_durable_flush_covers_the_sealed_and_the_new_segment() {
         let sim = Sim::new(seed);
         sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
-            let mut model = LogModel::default();
-            for tag in 0..15 + seed / 4 {
-                let bytes = batch(tag, &[60_000]);
-                model.push(bytes.clone(), append_and_flush(&log, &bytes, ack).await);
-            }
+            let model = append_batches(&log, 0..15 + seed / 4, &[60_000], ack).await;
             if seed % 4 < 2 {
                 log.flush(Ack::Written).await.unwrap();
             }
             for _ in 0..2 {
                 log.flush(Ack::Durable).await.unwrap();
-                for cut_seed in 0..5 {
-                    let other = Sim::from_image(seed, &sim.disk().image_of_power_cut(cut_seed));
-                    other.run(async {
-                        let log = open(other.platform(), small_segment_config()).await;
-                        assert_eq!(log.watermarks().appended(), model.end_offset(), "seed {seed}");
-                        model.assert_matches(&log, &mut Rng::new(cut_seed)).await;
-                    });
-                }
+                check_after_power_cuts(&sim, 0..5, &small_segment_config(), async |log, cut| {
+                    assert_eq!(log.watermarks().appended(), model.end_offset(), "seed {seed}");
+                    model.assert_matches(&log, &mut Rng::new(cut)).await;
+                });
             }
         });
     }
@@ -326,26 +289,21 @@ fn a_durable_flush_covers_the_sealed_and_the_new_segment() {
 fn a_task_panic_poisons_the_partition_and_fails_pending_appends() {
     let sim = Sim::new(10);
     sim.run(async {
-        let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-        let opened = Log::open(shared, default_location(), LogConfig::default()).await;
-        let (log, _) = opened.unwrap();
-        let admit = |tag| AdmittedBatch::admit(batch(tag, &[10])).unwrap();
+        let log = open(sim.platform(), LogConfig::default()).await;
         // This first append allocates file space, so the next two need not wait for an allocation
         // and each gets its own write.
-        log.append(admit(0), Ack::Written, AppendReply::default());
-        log.flush(Ack::Written).await.unwrap();
-        log.append(admit(1), Ack::Written, AppendReply::panicking());
-        let waiting = AppendReply::default();
+        append_and_flush(&log, &batch(0, &[10]), Ack::Written).await;
+        let admitted = AdmittedBatch::admit(batch(1, &[10])).unwrap();
+        log.append(admitted, Ack::Written, AppendReply::panicking());
         sim.disk().inject(Fault::delay(Duration::from_millis(5)).of(IoOp::Write).from_nth(1));
         sim.clock().sleep(Duration::from_micros(1)).await;
-        log.append(admit(2), Ack::Written, waiting.clone());
+        let waiting = append(&log, &batch(2, &[10]), Ack::Written);
         sim.clock().sleep(Duration::from_secs(1)).await;
         let panics = sim.take_panics();
         assert_eq!(panics.len(), 1, "{panics:?}");
         assert!(log.fault().is_some());
         assert!(matches!(expect_error(&waiting), AppendError::Poisoned(_)), "{:?}", waiting.get());
-        let later = AppendReply::default();
-        log.append(admit(3), Ack::Appended, later.clone());
+        let later = append(&log, &batch(3, &[10]), Ack::Appended);
         assert!(matches!(expect_error(&later), AppendError::Poisoned(_)));
         assert!(log.close().await.is_err());
     });

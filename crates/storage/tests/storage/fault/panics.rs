@@ -1,19 +1,13 @@
 //! Panics in a reply callback or in a partition's task. No other reply is lost, and the partition
 //! can still be closed.
 
-use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::rc::Rc;
 
 use crate::common::*;
 use corelog_storage::{AdmittedBatch, CloseError};
 
 async fn open_partition(sim: &Sim) -> Log {
-    let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-    Log::open(shared, default_location(), small_segment_config())
-        .await
-        .expect("the partition opens")
-        .0
+    open(sim.platform(), small_segment_config()).await
 }
 
 fn append_with_callback(log: &Log, tag: u64, ack: Ack, callback: AppendReply) {
@@ -21,9 +15,7 @@ fn append_with_callback(log: &Log, tag: u64, ack: Ack, callback: AppendReply) {
 }
 
 fn append_with_reply(log: &Log, tag: u64, ack: Ack) -> AppendReply {
-    let reply = AppendReply::default();
-    append_with_callback(log, tag, ack, reply.clone());
-    reply
+    append(log, &batch(tag, &[100]), ack)
 }
 
 /// One write completes four appends, and the second reply panics in the write's task. The remaining
@@ -60,10 +52,8 @@ fn a_panic_inside_the_append_call_reaches_the_caller_without_poisoning() {
         append_with_reply(&log, 0, Ack::Appended);
         log.flush(Ack::Written).await.unwrap();
         let called = || append_with_callback(&log, 1, Ack::Appended, AppendReply::panicking());
-        assert!(
-            catch_unwind(AssertUnwindSafe(called)).is_err(),
-            "the callback runs within the call"
-        );
+        let result = catch_unwind(AssertUnwindSafe(called));
+        assert!(result.is_err(), "the callback runs within the call");
         log.flush(Ack::Durable).await.unwrap();
         assert!(log.fault().is_none() && log.watermarks().durable() == 2);
         log.close().await.unwrap();
@@ -77,20 +67,16 @@ fn a_reply_panic_after_a_segment_roll_does_not_block_the_close() {
     let sim = Sim::new(64);
     sim.run(async {
         let log = open_partition(&sim).await;
-        let full = AdmittedBatch::admit(batch(0, &[1 << 20])).unwrap();
-        log.append(full, Ack::Written, AppendReply::default());
-        log.flush(Ack::Written).await.unwrap();
+        append_and_flush(&log, &batch(0, &[1 << 20]), Ack::Written).await;
         append_with_callback(&log, 1, Ack::Appended, AppendReply::panicking());
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert_eq!(sim.take_panics().len(), 1);
         assert_eq!(segment_offsets(&sim).len(), 2, "the append waited for the roll");
         assert!(log.fault().is_some());
         let partition = log.clone();
-        let closed = Rc::new(Cell::new(false));
-        let done = Rc::clone(&closed);
-        sim.platform().spawn().spawn(async move { done.set(partition.close().await.is_err()) });
+        let closed = spawn_task(&sim, async move { partition.close().await });
         sim.clock().sleep(Duration::from_secs(60)).await;
-        assert!(closed.get());
+        assert!(matches!(closed.take(), Some(Err(_))));
     });
 }
 
@@ -100,8 +86,7 @@ fn assert_panic_is_contained(what: &str, op: IoOp, nth: u64, work: impl FnOnce(&
     let sim = Sim::new(65);
     sim.run(async {
         let log = open_partition(&sim).await;
-        append_with_reply(&log, 0, Ack::Durable);
-        log.flush(Ack::Durable).await.unwrap();
+        append_one(&log, 0, 100).await;
         let fault = sim.disk().inject(Fault::panic().of(op).on(".log").from_nth(nth));
         work(&log);
         sim.clock().sleep(Duration::from_secs(1)).await;
@@ -110,13 +95,10 @@ fn assert_panic_is_contained(what: &str, op: IoOp, nth: u64, work: impl FnOnce(&
         let late = append_with_reply(&log, 9, Ack::Appended).get().expect("answered at once");
         assert!(matches!(late, Err(AppendError::Poisoned(_))), "{what}: {late:?}");
         let partition = log.clone();
-        let closed = Rc::new(Cell::new(false));
-        let done = Rc::clone(&closed);
-        sim.platform().spawn().spawn(async move {
-            done.set(matches!(partition.close().await, Err(CloseError::Poisoned(_))));
-        });
+        let closed = spawn_task(&sim, async move { partition.close().await });
         sim.clock().sleep(Duration::from_secs(60)).await;
-        assert!(closed.get(), "{what}: the close never ends");
+        let closed = closed.take();
+        assert!(matches!(closed, Some(Err(CloseError::Poisoned(_)))), "{what}: {closed:?}");
         assert_eq!(sim.disk().open_files(), 0, "{what}");
         let again = open_partition(&sim).await;
         assert!(again.watermarks().durable() >= 1, "{what}");
@@ -126,10 +108,7 @@ fn assert_panic_is_contained(what: &str, op: IoOp, nth: u64, work: impl FnOnce(&
 
 #[test]
 fn a_panic_in_any_io_step_does_not_block_the_close() {
-    let full = |log: &Log| {
-        let full = AdmittedBatch::admit(batch(1, &[1 << 20])).unwrap();
-        log.append(full, Ack::Written, AppendReply::default());
-    };
+    let full = |log: &Log| drop(append(log, &batch(1, &[1 << 20]), Ack::Written));
     assert_panic_is_contained("a sync", IoOp::Sync, 1, |log| {
         drop(append_with_reply(log, 1, Ack::Durable))
     });
@@ -149,9 +128,7 @@ fn a_panic_during_a_close_returns_an_error_and_releases_the_files() {
         let sim = Sim::new(66);
         sim.run(async {
             let log = open_partition(&sim).await;
-            let kept = append_with_reply(&log, 0, Ack::Durable);
-            log.flush(Ack::Durable).await.unwrap();
-            assert!(kept.ok().is_some());
+            append_one(&log, 0, 100).await;
             sim.disk().inject(Fault::panic().of(op).on(".log"));
             let error = log.close().await.unwrap_err();
             assert!(matches!(error, CloseError::Poisoned(_)), "{op:?}: {error}");
@@ -172,8 +149,7 @@ fn no_reply_callback_runs_while_the_thread_unwinds() {
     let sim = Sim::new(63);
     sim.run(async {
         let log = open_partition(&sim).await;
-        append_with_reply(&log, 0, Ack::Written);
-        log.flush(Ack::Written).await.unwrap();
+        append_and_flush(&log, &batch(0, &[100]), Ack::Written).await;
         sim.disk().inject(Fault::stall().of(IoOp::Write).times(1));
         append_with_callback(&log, 1, Ack::Written, AppendReply::panicking());
         sim.clock().sleep(Duration::from_millis(1)).await;

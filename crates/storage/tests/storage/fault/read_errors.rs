@@ -11,14 +11,8 @@ async fn uncached_multi_segment_log(sim: &Sim) -> (Log, LogModel) {
         loaded_indexes: 1,
         ..SharedLimits::default()
     };
-    let config = LogConfig { index_step: 4096, ..small_segment_config() };
-    let (log, _) = open_with_limits(sim.platform(), config, limits).await.unwrap();
-    let mut model = LogModel::default();
-    for tag in 0..45 {
-        let bytes = batch(tag, &[70_000]);
-        let appended = append_and_flush(&log, &bytes, Ack::Written).await;
-        model.push(bytes, appended);
-    }
+    let log = open_limited(sim.platform(), dense_index_config(), limits).await;
+    let model = append_batches(&log, 0..45, &[70_000], Ack::Written).await;
     (log, model)
 }
 
@@ -49,17 +43,11 @@ fn a_poll_returns_correct_data_or_the_error_when_any_operation_fails() {
         {
             for (from, expected) in queries {
                 for nth in 1.. {
-                    let fault =
-                        sim.disk().inject(Fault::fail(code).of(op).from_nth(nth).for_ever());
-                    let result = poll(&log, from, 1, 1).await;
-                    let was_hit = sim.disk().hits(fault) > 0;
-                    sim.disk().lift(fault);
+                    let fault = Fault::fail(code).of(op).from_nth(nth).for_ever();
+                    let (was_hit, result) = with_fault(&sim, fault, poll(&log, from, 1, 1)).await;
                     match result {
                         Ok(got) => {
-                            assert_eq!(
-                                got.message_count, 1,
-                                "{from:?}: an empty answer, {op:?} {nth}"
-                            );
+                            assert_eq!(got.message_count, 1, "{from:?}: {op:?} {nth}");
                             let (bytes, appended) = &model.batches[expected];
                             assert_same_batch(&got.batches()[0], bytes, *appended);
                         }
@@ -87,12 +75,7 @@ fn an_unreadable_disk_still_accepts_appends_and_serves_from_memory() {
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).for_ever());
-        let mut model = LogModel::default();
-        for tag in 0..20 {
-            let bytes = batch(tag, &[10_000]);
-            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
-            model.push(bytes, appended);
-        }
+        let model = append_batches(&log, 0..20, &[10_000], Ack::Durable).await;
         model.assert_matches(&log, &mut Rng::new(1)).await;
         assert!(log.fault().is_none(), "a failed read harms nothing");
     });
@@ -110,12 +93,11 @@ fn corruption_and_io_errors_are_reported_as_different_errors() {
         sim.disk().flip_bit(log_file(0), at + 1000, 3).unwrap();
         for unreadable_index in [false, true] {
             if unreadable_index {
-                sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".index").for_ever());
-                sim.disk()
-                    .inject(Fault::fail(errno::EMFILE).of(IoOp::Open).on(".index").for_ever());
+                fail_all(&sim, errno::EIO, IoOp::Read, ".index");
+                fail_all(&sim, errno::EMFILE, IoOp::Open, ".index");
             }
             // Load another segment's index, which evicts this one from the only cache slot.
-            poll(&log, From::Offset(30), 1, 1).await.unwrap();
+            poll_one(&log, From::Offset(30)).await;
             let error = poll(&log, From::Offset(base_offset), 1, 1).await.unwrap_err();
             let PollError::Corrupt { segment: 0, position, resume_offset, .. } = error else {
                 panic!("{error}")
@@ -123,10 +105,9 @@ fn corruption_and_io_errors_are_reported_as_different_errors() {
             assert_eq!(position, at);
             let resume = resume_offset.expect("more follows");
             assert!(resume > base_offset);
-            let got = poll(&log, From::Offset(resume), 1, 1).await.unwrap();
+            let got = poll_one(&log, From::Offset(resume)).await;
             assert_eq!(got.batches()[0].header().base_offset, resume);
-            let fault =
-                sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log").for_ever());
+            let fault = fail_all(&sim, errno::EIO, IoOp::Read, ".log");
             let error = poll(&log, From::Offset(base_offset), 1, 1).await.unwrap_err();
             assert!(matches!(error, PollError::Unreadable { .. }), "{error}");
             sim.disk().lift(fault);

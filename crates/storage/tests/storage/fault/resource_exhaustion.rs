@@ -9,16 +9,9 @@ fn append_error(reply: &AppendReply) -> Option<AppendError> {
 }
 
 /// Opens `count` partitions on one shard, each with an empty model.
-async fn open_partitions(sim: &Sim, count: u32, config: &LogConfig) -> Vec<(Log, LogModel)> {
-    let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-    let mut logs = Vec::new();
-    for number in 0..count {
-        let dir = default_location().dir.join(number.to_string());
-        let place = Location { dir, ..default_location() };
-        let (log, _) = Log::open(shared.clone(), place, config.clone()).await.unwrap();
-        logs.push((log, LogModel::default()));
-    }
-    logs
+async fn open_with_models(sim: &Sim, count: usize, config: &LogConfig) -> Vec<(Log, LogModel)> {
+    let logs = open_partitions(&default_shared(sim), count, config).await;
+    logs.into_iter().map(|log| (log, LogModel::default())).collect()
 }
 
 /// Appends `each` batches to every log at once. Returns the number that were refused for lack of
@@ -40,12 +33,9 @@ async fn append_and_count_refusals(logs: &mut [(Log, LogModel)], each: u64, tag:
     for (number, bytes, reply) in calls {
         match reply.get().expect("a flush covers it") {
             Ok(appended) => {
-                assert_eq!(
-                    appended.base_offset,
-                    logs[number].1.end_offset(),
-                    "offsets have no gap"
-                );
-                logs[number].1.push(bytes, appended);
+                let model = &mut logs[number].1;
+                assert_eq!(appended.base_offset, model.end_offset(), "offsets have no gap");
+                model.push(bytes, appended);
             }
             Err(AppendError::StorageFull(error)) => {
                 assert!(error.is_full());
@@ -66,7 +56,7 @@ fn appends_to_several_partitions_are_refused_until_space_returns() {
         sim.run(async {
             let config =
                 LogConfig { enforce_fsync, preallocate_segments, ..small_segment_config() };
-            let mut logs = open_partitions(&sim, 3, &config).await;
+            let mut logs = open_with_models(&sim, 3, &config).await;
             assert_eq!(append_and_count_refusals(&mut logs, 3, 0).await, 0);
             for round in 1..4 {
                 // Leave a little space each round, so that it runs out both when extending a
@@ -76,19 +66,13 @@ fn appends_to_several_partitions_are_refused_until_space_returns() {
                 assert!(full > 10, "round {round}: {full}");
                 for (log, model) in &logs {
                     assert!(log.fault().is_none());
-                    assert_eq!(
-                        log.watermarks().appended(),
-                        model.end_offset(),
-                        "no offset was used"
-                    );
+                    let end = log.watermarks().appended();
+                    assert_eq!(end, model.end_offset(), "no offset was used");
                     model.assert_matches(log, &mut Rng::new(seed)).await;
                 }
                 sim.disk().set_capacity(u64::MAX);
-                assert_eq!(
-                    append_and_count_refusals(&mut logs, 12, round * 5_000).await,
-                    0,
-                    "round {round}"
-                );
+                let full = append_and_count_refusals(&mut logs, 12, round * 5_000).await;
+                assert_eq!(full, 0, "round {round}");
             }
             for (log, model) in &logs {
                 model.assert_matches(log, &mut Rng::new(seed)).await;
@@ -97,10 +81,9 @@ fn appends_to_several_partitions_are_refused_until_space_returns() {
             let sizes: u64 = logs.iter().flat_map(|l| &l.1.batches).map(|b| b.0.len() as u64).sum();
             assert!(sim.disk().used() < sizes + (1 << 20), "nothing reserved is left behind");
             for (number, (_, model)) in logs.iter().enumerate() {
-                let dir = default_location().dir.join(number.to_string());
-                let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-                let place = Location { dir, ..default_location() };
-                let (log, report) = Log::open(shared, place, config.clone()).await.unwrap();
+                let opening =
+                    Log::open(default_shared(&sim), partition_location(number), config.clone());
+                let (log, report) = opening.await.unwrap();
                 assert_eq!(report.damage, []);
                 model.assert_matches(&log, &mut Rng::new(seed)).await;
             }
@@ -172,16 +155,8 @@ fn io_errors_never_remove_or_truncate_durable_data() {
             for nth in 1..6 {
                 let sim = Sim::new(nth);
                 let before = sim.run(async {
-                    let log = open(sim.platform(), small_segment_config()).await;
-                    for tag in 0..25 {
-                        append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
-                    }
-                    let before: Vec<_> = segment_offsets(&sim)
-                        .iter()
-                        .map(|first| {
-                            (log_file(*first), sim.disk().contents(log_file(*first)).unwrap())
-                        })
-                        .collect();
+                    let (log, _) = filled_log(&sim, 25).await;
+                    let before = files_ending_with(&sim, ".log");
                     sim.disk().inject(Fault::fail(code).of(op).from_nth(nth).for_ever());
                     for tag in 25..60 {
                         append(&log, &batch(tag, &[60_000]), Ack::Durable);
@@ -228,8 +203,7 @@ fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
     sim.run(async {
         let limits = SharedLimits { cache_bytes: 0, open_files: 2, ..SharedLimits::default() };
         let shared = Shared::new(sim.platform().clone(), limits);
-        let (log, _) =
-            Log::open(shared.clone(), default_location(), small_segment_config()).await.unwrap();
+        let log = open_at(&shared, default_location(), small_segment_config()).await;
         let mut model = LogModel::default();
         let mut rng = Rng::new(6);
         let mut appends = 0;
@@ -264,10 +238,8 @@ fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
                 }
                 Err(error) => panic!("{error}"),
             }
-            let other = Location {
-                dir: default_location().dir.join(format!("o{}", round % 3)),
-                ..default_location()
-            };
+            let other =
+                Location { dir: partition_file(format!("o{}", round % 3)), ..default_location() };
             match Log::open(shared.clone(), other, small_segment_config()).await {
                 Ok((other, _)) => unread += u32::from(!try_append_and_close(other).await),
                 Err(OpenError::Io(error)) => {
@@ -281,14 +253,8 @@ fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
                 model.assert_matches(&log, &mut rng).await;
             }
         }
-        let error_counts = [appends, polls, opens, unread];
-        assert!(
-            error_counts[0] > 2
-                && error_counts[1] > 5
-                && error_counts[2] > 5
-                && error_counts[3] > 0,
-            "{error_counts:?}"
-        );
+        let counts = [appends, polls, opens, unread];
+        assert!(appends > 2 && polls > 5 && opens > 5 && unread > 0, "{counts:?}");
         assert!(log.fault().is_none());
         log.close().await.unwrap();
         let log = open(sim.platform(), small_segment_config()).await;
@@ -301,7 +267,7 @@ fn a_failed_preallocation_frees_its_blocks_for_other_partitions() {
     let sim = Sim::new(1);
     sim.run(async {
         let config = LogConfig { preallocate_segments: true, ..LogConfig::default() };
-        let mut logs = open_partitions(&sim, 2, &config).await;
+        let mut logs = open_with_models(&sim, 2, &config).await;
         sim.disk().set_capacity(4 << 20);
         assert_eq!(append_and_count_refusals(&mut logs[..1], 1, 0).await, 0);
         assert_eq!(append_and_count_refusals(&mut logs[1..], 1, 100).await, 0);

@@ -4,7 +4,7 @@ use crate::common::*;
 
 async fn open_named_partition(shared: &Shared<SimPlatform>, name: &str, config: LogConfig) -> Log {
     let place = Location { dir: default_location().dir.with_file_name(name), ..default_location() };
-    Log::open(shared.clone(), place, config).await.unwrap().0
+    open_at(shared, place, config).await
 }
 
 /// Each kind of disk operation in turn hangs in one partition. Another partition can still append,
@@ -15,7 +15,7 @@ fn hung_io_blocks_only_its_own_partition() {
         let sim = Sim::new(1);
         sim.run(async {
             sim.disk().buffers().set_limit(24 << 20);
-            let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+            let shared = default_shared(&sim);
             // Use small segments only for operations that occur in a segment roll, so that the
             // stuck partition reaches them.
             let rolls = matches!(op, IoOp::SetLen | IoOp::Open);
@@ -24,25 +24,21 @@ fn hung_io_blocks_only_its_own_partition() {
             let healthy = open_named_partition(&shared, "well", small_segment_config()).await;
             append_and_flush(&stuck, &batch(0, &[10]), Ack::Durable).await;
             sim.disk().inject(Fault::stall().of(op).on("/stuck/").for_ever());
-            let _waiting: Vec<_> = (0..60)
-                .map(|tag| append(&stuck, &batch(tag, &[1_000_000]), Ack::Written))
-                .collect();
+            (0..60).for_each(|tag| drop(append(&stuck, &batch(tag, &[1_000_000]), Ack::Written)));
             let _durable = append(&stuck, &batch(99, &[10]), Ack::Durable);
             sim.clock().sleep(Duration::from_secs(5)).await;
             let mut model = LogModel::default();
             for tag in 0..40 {
-                let bytes = batch(tag, &[60_000]);
                 let before = sim.clock().elapsed();
-                let appended = append_and_flush(&healthy, &bytes, Ack::Durable).await;
+                model.append(&healthy, batch(tag, &[60_000]), Ack::Durable).await;
                 assert!(sim.clock().elapsed() - before < Duration::from_secs(2), "{op:?}");
-                model.push(bytes, appended);
             }
             model.assert_matches(&healthy, &mut Rng::new(1)).await;
             assert!(healthy.trim(u64::MAX).await.unwrap().segments > 0);
             healthy.close().await.unwrap();
             assert!(stuck.watermarks().durable() >= 1, "and it can still be asked");
             if op != IoOp::Read {
-                let got = poll(&stuck, From::First, 1, 1).await.unwrap();
+                let got = poll_one(&stuck, From::First).await;
                 assert_eq!(got.message_count, 1, "{op:?}");
             }
             sim.disk().lift_all();
@@ -62,13 +58,11 @@ fn a_failed_manifest_write_is_retried_until_the_durable_mark_catches_up() {
         let sim = Sim::new(2);
         let model = sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
-            let fault = sim.disk().inject(Fault::fail(code).of(op).on("manifest").for_ever());
+            let fault = fail_all(&sim, code, op, "manifest");
             let mut model = LogModel::default();
             let started = sim.clock().elapsed();
             for tag in 0..80 {
-                let bytes = batch(tag, &[60_000]);
-                let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
-                model.push(bytes, appended);
+                model.append(&log, batch(tag, &[60_000]), Ack::Durable).await;
                 sim.clock().sleep(Duration::from_millis(50)).await;
             }
             let seconds = (sim.clock().elapsed() - started).as_secs();
@@ -81,9 +75,7 @@ fn a_failed_manifest_write_is_retried_until_the_durable_mark_catches_up() {
             assert!(tried >= 3);
             sim.disk().lift(fault);
             for tag in 80..83 {
-                let bytes = batch(tag, &[100]);
-                let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
-                model.push(bytes, appended);
+                model.append(&log, batch(tag, &[100]), Ack::Durable).await;
                 sim.clock().sleep(Duration::from_millis(1_500)).await;
             }
             model
@@ -115,19 +107,13 @@ fn a_poisoned_partition_reports_its_first_fault() {
         let first = log.fault().expect("a write has failed");
         assert_eq!(first.error.source.raw_os_error(), Some(errno::EIO));
         sim.clock().sleep(Duration::from_secs(5)).await;
-        for reply in [
-            append(&log, &batch(2, &[10]), Ack::Appended),
-            append(&log, &batch(3, &[10]), Ack::Durable),
-        ] {
-            let Err(AppendError::Poisoned(reported)) = reply.get().unwrap() else {
-                panic!("{reply:?}", reply = reply.get())
-            };
-            assert_eq!(
-                (reported.since_us, reported.error.source.raw_os_error()),
-                (first.since_us, Some(errno::EIO))
-            );
+        for (tag, ack) in [(2, Ack::Appended), (3, Ack::Durable)] {
+            let reply = append(&log, &batch(tag, &[10]), ack).get();
+            let Some(Err(AppendError::Poisoned(reported))) = reply else { panic!("{reply:?}") };
+            assert_eq!(reported.since_us, first.since_us);
+            assert_eq!(reported.error.source.raw_os_error(), Some(errno::EIO));
         }
-        let corelog_storage::CloseError::Poisoned(reported) = log.close().await.unwrap_err() else {
+        let Err(corelog_storage::CloseError::Poisoned(reported)) = log.close().await else {
             panic!()
         };
         assert_eq!(reported.since_us, first.since_us);

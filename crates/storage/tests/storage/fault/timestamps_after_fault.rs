@@ -30,9 +30,7 @@ fn timestamps_keep_increasing_after_damage_and_a_backward_clock_step() {
     let sim = Sim::new(89);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        for tag in 0..3 {
-            append_and_flush(&log, &batch(tag, &[10]), Ack::Durable).await;
-        }
+        append_batches(&log, 0..3, &[10], Ack::Durable).await;
         // When the clock is set back, timestamps keep increasing and so run ahead of it. They never
         // exceed the clock's durably stored upper bound.
         let last = append_and_flush(&log, &batch(4, &[10]), Ack::Durable).await.base_timestamp;
@@ -55,12 +53,11 @@ fn a_lookup_finds_batches_that_were_unreadable_at_a_reopen_after_a_backward_cloc
         let log = open(sim.platform(), LogConfig::default()).await;
         let stored = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         sim.clock().step(-10_000_000);
-        sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on("manifest").for_ever());
+        fail_all(&sim, errno::EIO, IoOp::Write, "manifest");
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
         append(&log, &batch(2, &[10]), Ack::Appended);
         assert!(log.flush(Ack::Written).await.is_err(), "the write fails");
-        let unreadable = Fault::fail(errno::EIO).of(IoOp::Read).on(".log").for_ever();
-        let unreadable = sim.disk().inject(unreadable);
+        let unreadable = fail_all(&sim, errno::EIO, IoOp::Read, ".log");
         let (log, report) = log.reopen().await.unwrap();
         assert!(!report.damage.is_empty(), "{report:?}");
         sim.disk().lift(unreadable);
@@ -76,17 +73,10 @@ fn a_timestamp_lookup_in_unreadable_data_returns_an_error() {
     let sim = Sim::new(90);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        let mut times = Vec::new();
-        for tag in 0..3 {
-            times.push(
-                append_and_flush(&log, &batch(tag, &[10]), Ack::Durable).await.base_timestamp,
-            );
-        }
+        let model = append_batches(&log, 0..3, &[10], Ack::Durable).await;
+        let times = Vec::from_iter(model.batches.iter().map(|(_, it)| it.base_timestamp));
         log.close().await.unwrap();
-        let manifest = log_file(0).with_file_name("manifest");
-        for slot in [0, 4096] {
-            sim.disk().flip_bit(&manifest, slot + 20, 1).unwrap();
-        }
+        corrupt_both_manifest_slots(&sim);
         sim.disk().delete(index_file(0)).ok();
         let unreadable = Fault::fail(errno::EIO).of(IoOp::Read).on(".log").times(u64::MAX);
         let unreadable = sim.disk().inject(unreadable);

@@ -9,9 +9,8 @@ use crate::common::*;
 async fn open_five_segments(sim: &Sim) -> (Log, Shared<SimPlatform>, LogModel) {
     let model =
         append_batches_and_close(sim.platform(), small_segment_config(), &[300_000; 18]).await;
-    let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-    let opened = Log::open(shared.clone(), default_location(), small_segment_config()).await;
-    (opened.unwrap().0, shared, model)
+    let (log, shared) = open_with_shared(sim, small_segment_config()).await;
+    (log, shared, model)
 }
 
 /// Runs `test` for a deleted and for an emptied `segment`, whose length the log had measured.
@@ -66,7 +65,7 @@ fn a_read_for_replication_learns_where_the_damage_ends() {
 fn a_lookup_by_time_records_a_segment_that_it_passes() {
     with_vanished_segment(8, async |log, model, _| {
         let time = model.batches[13].1.base_timestamp;
-        assert_eq!(poll(log, From::Timestamp(time), 1, 1).await.unwrap().next_offset, 14);
+        assert_eq!(poll_one(log, From::Timestamp(time)).await.next_offset, 14);
     });
 }
 
@@ -96,7 +95,7 @@ fn a_rebuild_of_an_index_records_the_damage_that_stops_it() {
         let (log, shared, _) = open_five_segments(&sim).await;
         sim.disk().delete(index_file(4)).unwrap();
         sim.disk().truncate(log_file(4), 1_000_000).unwrap();
-        assert_eq!(poll(&log, From::Offset(6), 1, 1).await.unwrap().next_offset, 7);
+        assert_eq!(poll_one(&log, From::Offset(6)).await.next_offset, 7);
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert_eq!(shared.damaged_segments(), 1);
     });

@@ -105,8 +105,7 @@ fn a_synced_record_damaged_after_torn_write_recovery_is_reported_as_a_lost_offse
     // The first restart records the torn write, but cannot write the replayed batches to the
     // segment.
     let segment = format!("/p0/{:020}.log", 0);
-    let fault =
-        sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(&segment).for_ever());
+    let fault = fail_all(&sim, errno::ENOSPC, IoOp::Write, &segment);
     let mut shard = restart_with_bit_flip(&sim, shard, torn).restart(|| {
         sim.disk().process_kill(1);
         sim.disk().lift(fault);
@@ -139,9 +138,8 @@ fn a_power_cut_loses_only_unsynced_batches() {
     for seed in 0..20 {
         let sim = Sim::new(seed);
         let mut shard = partly_synced_shard(&sim).restart_after_power_cut();
-        assert!(
-            shard.recovered_journal.loss.is_none() && shard.recovered_journal.damaged_batches == 0
-        );
+        assert!(shard.recovered_journal.loss.is_none());
+        assert_eq!(shard.recovered_journal.damaged_batches, 0);
         for (partition, kept) in shard.replayed_batch_counts().into_iter().enumerate() {
             assert!(kept >= 2 && shard.open_reports[partition].damage.is_empty(), "seed {seed}");
             torn += 5 - kept;
@@ -161,10 +159,8 @@ fn journal_corruption_is_harmless_if_the_segment_has_a_copy() {
     shard.append_rounds(1, 0..1, 70_000);
     let byte = shard.last_payload_byte_position(0, 1);
     let shard = restart_with_bit_flip(&sim, shard, byte);
-    assert_eq!(
-        (shard.recovered_journal.damaged_batches, shard.replayed_batch_counts()),
-        (1, vec![0, 3])
-    );
+    assert_eq!(shard.recovered_journal.damaged_batches, 1);
+    assert_eq!(shard.replayed_batch_counts(), vec![0, 3]);
     assert!(shard.open_reports.iter().all(|report| report.damage.is_empty() && !report.read_only));
     shard.assert_all_partitions_match_models();
 }
@@ -203,15 +199,12 @@ fn journal_corruption_without_a_copy_is_reported_and_offsets_are_not_reused() {
         shard.append_rounds(1, 1..2, 100);
         let byte = shard.last_payload_byte_position(0, lost);
         let mut shard = restart_with_bit_flip(&sim, shard, byte);
-        assert!(
-            shard.recovered_journal.loss.is_none() && shard.recovered_journal.damaged_batches == 1
-        );
+        assert!(shard.recovered_journal.loss.is_none());
+        assert_eq!(shard.recovered_journal.damaged_batches, 1);
         let gap = OpenDamage::JournaledBatches { start: lost, end: lost + 1 };
         assert!(shard.open_reports[0].damage.contains(&gap), "{:?}", shard.open_reports[0]);
-        assert_eq!(
-            (shard.replayed_batch_counts(), shard.open_reports[0].read_only),
-            (vec![2, 4], false)
-        );
+        assert_eq!(shard.replayed_batch_counts(), vec![2, 4]);
+        assert!(!shard.open_reports[0].read_only);
         assert!(sim.disk().exists(format!("/p0/{:020}.log", lost + 1)), "a new segment");
         // Check first with the old journal, then with a new one.
         for is_renewed in [false, true] {
@@ -296,9 +289,7 @@ fn an_unreadable_sector_makes_partitions_without_a_later_record_read_only() {
     let sim = Sim::new(5);
     let shard = shard_with_one_longer_partition(&sim);
     let at = shard.record_header_position(0, 1);
-    sim.disk().inject(
-        Fault::fail(errno::EIO).of(IoOp::Read).on(JOURNAL_FILE).over(at..at + 1).for_ever(),
-    );
+    make_unreadable(&sim, JOURNAL_FILE, at);
     let shard = assert_read_only_until_loss_accepted(shard.restart_after_power_cut(), &[0, 2], 1);
     assert_one_batch_lost(&sim, &shard, 1, 1);
 }
@@ -309,9 +300,7 @@ fn an_unreadable_last_journal_group_is_not_mistaken_for_a_torn_write() {
     let mut shard = ShardSetup::new(2).start(&sim);
     shard.append_rounds(2, 0..2, 100);
     let at = shard.record_header_position(0, 1);
-    sim.disk().inject(
-        Fault::fail(errno::EIO).of(IoOp::Read).on(JOURNAL_FILE).over(at..at + 1).for_ever(),
-    );
+    make_unreadable(&sim, JOURNAL_FILE, at);
     assert_read_only_until_loss_accepted(shard.restart_after_power_cut(), &[0, 1], 1);
 }
 

@@ -30,7 +30,7 @@ fn a_replay_keeps_the_start_even_if_it_cannot_write_the_segment() {
         let shard = shard.restart(|| {
             sim.disk().power_cut(1);
             if is_full {
-                sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".log").for_ever());
+                fail_all(&sim, errno::ENOSPC, IoOp::Write, ".log");
             }
         });
         assert_eq!(shard.replayed_batch_counts(), [5]);
@@ -50,7 +50,7 @@ fn a_recovery_that_cannot_write_reports_a_start_above_the_durable_mark() {
         sim.disk().delete(JOURNAL_FILE).unwrap();
         // A drain does not sync the mark, so a power cut can undo it.
         sim.disk().overwrite(&manifest, 0, &before_drain).unwrap();
-        sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".log").for_ever());
+        fail_all(&sim, errno::ENOSPC, IoOp::Write, ".log");
     });
     assert_eq!(shard.logs[0].watermarks().durable(), 0);
     shard.run(assert_visible_offsets(&shard.logs[0], 3..5));
@@ -70,8 +70,7 @@ fn a_trim_to_the_end_drains_the_journal_and_replaces_the_active_segment() {
 #[test]
 fn a_failed_roll_is_repeated_although_later_batches_go_to_the_journal() {
     let sim = Sim::new(1);
-    let fault = Fault::fail(errno::EMFILE).of(IoOp::Open).on(segment_file_name(5));
-    let fault = sim.disk().inject(fault.for_ever());
+    let fault = fail_all(&sim, errno::EMFILE, IoOp::Open, segment_file_name(5));
     let mut shard = trimmed_shard(&sim, 5);
     shard.append_rounds(2, 0..1, 100);
     assert_eq!(segment_names(&sim), [segment_file_name(0)]);

@@ -64,10 +64,9 @@ fn write_with_retries_and_count_outcomes(seed: u64, direct_partitions: usize) ->
         fault.into_iter().for_each(|fault| sim.disk().lift(fault));
         if failures > failures_before || stored == BATCH_COUNT || rng.chance(1, 4) {
             journaled += shard.stats().batches;
-            shard = match rng.chance(1, 2) {
-                true => shard.restart_after_power_cut(),
-                false => shard.restart(|| sim.disk().process_kill(seed)),
-            };
+            let is_power_cut = rng.chance(1, 2);
+            let crash_seed = if is_power_cut { sim.steps() } else { seed };
+            shard = shard.restart(|| crash(&sim, is_power_cut, crash_seed));
             assert!(
                 shard.logs[0].watermarks().appended() >= 2 * stored,
                 "seed {seed} lost a batch"
@@ -81,11 +80,8 @@ fn write_with_retries_and_count_outcomes(seed: u64, direct_partitions: usize) ->
     assert_eq!(shard.logs[0].watermarks().appended(), 2 * BATCH_COUNT, "seed {seed}");
     for number in 0..BATCH_COUNT {
         let got = shard.run(poll(&shard.logs[0], From::Offset(2 * number), 2, 1)).unwrap();
-        assert!(
-            got.batches()[0].bytes()[BATCH_HEADER_LEN..]
-                == numbered_batch(seed, number)[BATCH_HEADER_LEN..],
-            "seed {seed}"
-        );
+        let sent = numbered_batch(seed, number).slice(BATCH_HEADER_LEN..);
+        assert!(got.batches()[0].bytes()[BATCH_HEADER_LEN..] == sent, "seed {seed}");
     }
     [conflicts, failures, journaled]
 }

@@ -70,13 +70,8 @@ fn a_failed_journal_write_poisons_partitions_with_unsynced_records_until_reopene
 
 #[test]
 fn a_failed_journal_sync_poisons_partitions_with_unsynced_records_until_reopened() {
-    for seed in 0..4 {
-        assert_poisons_unsynced_partitions(
-            seed,
-            Fault::fail(errno::EIO).of(IoOp::Sync),
-            Ack::Durable,
-        );
-    }
+    let fault = || Fault::fail(errno::EIO).of(IoOp::Sync);
+    (0..4).for_each(|seed| assert_poisons_unsynced_partitions(seed, fault(), Ack::Durable));
 }
 
 #[test]
@@ -118,9 +113,7 @@ fn a_poisoned_partition_wakes_readers_when_the_journal_writes_its_batch() {
 /// Returns a shard that was reopened on a full disk. Two batches are durable in the journal, and
 /// the write of a third has failed.
 fn reopened_on_a_full_disk(sim: &Sim, enforce_fsync: bool) -> TestShard<'_> {
-    let mut setup = ShardSetup::new(1);
-    setup.config.enforce_fsync = enforce_fsync;
-    let mut shard = setup.start(sim);
+    let mut shard = ShardSetup::new(1).enforcing_fsync(enforce_fsync).start(sim);
     shard.append_rounds(2, 0..1, 100);
     sim.disk().inject(journal_ring_write_fault().on(JOURNAL_FILE));
     assert!(is_single_poisoned_error(&shard.try_append_to_each(0..1, 20_000)));
@@ -207,11 +200,8 @@ fn a_failed_journal_head_write_poisons_no_synced_partition() {
 fn shard_on_full_disk(sim: &Sim) -> TestShard<'_> {
     let mut shard = ShardSetup::new(2).start(sim);
     sim.disk().set_capacity(sim.disk().used());
-    assert!(
-        (0..40).any(|_| shard.try_append_to_each(0..2, 3_000).len() == 2),
-        "{:?}",
-        shard.stats()
-    );
+    let is_refused = (0..40).any(|_| shard.try_append_to_each(0..2, 3_000).len() == 2);
+    assert!(is_refused, "{:?}", shard.stats());
     assert!(shard.models.iter().all(|model| model.end_offset() > 10));
     assert_storage_full(&mut shard);
     shard
@@ -271,7 +261,7 @@ fn a_failed_drain_refuses_appends_only_for_its_partition() {
         let sim = Sim::new(4);
         let mut shard = ShardSetup::new(4).start(&sim);
         shard.append_rounds(2, 0..4, 100);
-        sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(partition_dir(0)).for_ever());
+        fail_all(&sim, errno::EIO, IoOp::Write, partition_dir(0));
         append_until_journal_stalls(&mut shard);
         assert!(is_single_poisoned_error(&shard.try_append_to_each(0..1, 100)));
         sim.disk().lift_all();
@@ -382,9 +372,7 @@ fn a_torn_drain_is_replayed_although_the_manifest_is_lost() {
 fn a_power_cut_while_a_drained_segment_is_sealed_is_not_reported_as_an_alteration() {
     for seed in 0..40 {
         let sim = Sim::new(seed);
-        let mut setup = ShardSetup::new(1);
-        setup.config.enforce_fsync = true;
-        let mut shard = setup.start(&sim);
+        let mut shard = ShardSetup::new(1).enforcing_fsync(true).start(&sim);
         shard.append_rounds(4, 0..1, 3_000);
         // The first sync follows the allocation.
         sim.disk().inject(Fault::halt().of(IoOp::Sync).on(".log").from_nth(2));

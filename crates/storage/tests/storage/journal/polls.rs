@@ -18,10 +18,8 @@ fn poll_exactly(shard: &TestShard<'_>, offset: u64, messages: u64) -> Vec<u8> {
         let left = (offset + messages - next) as u32;
         let got = shard.run(poll(&shard.logs[0], From::Offset(next), left, 1 << 20)).unwrap();
         let verified: u32 = got.batches().iter().map(|batch| batch.header().message_count).sum();
-        assert!(
-            (1..=left).contains(&got.message_count) && verified == got.message_count,
-            "at {next}"
-        );
+        assert!((1..=left).contains(&got.message_count), "at {next}");
+        assert_eq!(verified, got.message_count, "at {next}");
         next += u64::from(got.message_count);
         assert_eq!(got.next_offset, next);
         bytes.extend(got.bytes);
@@ -41,10 +39,8 @@ fn poll_from_every_offset(shard: &TestShard<'_>) -> Vec<(u64, u64, Vec<u8>)> {
     for (_, appended) in &model.batches {
         let next = appended.base_offset + u64::from(appended.message_count);
         assert_eq!(first(From::Timestamp(appended.base_timestamp)), Some(appended.base_offset));
-        assert_eq!(
-            first(From::Timestamp(appended.base_timestamp + 1)),
-            (next < end).then_some(next)
-        );
+        let after = first(From::Timestamp(appended.base_timestamp + 1));
+        assert_eq!(after, (next < end).then_some(next));
     }
     let size = shard.run(log.figures());
     let bytes: usize = model.batches.iter().map(|(bytes, _)| bytes.len()).sum();
@@ -121,9 +117,7 @@ fn the_backlog_is_served_without_reading_a_file() {
 #[test]
 fn with_enforce_fsync_a_waiting_poll_returns_when_the_journal_is_synced() {
     let sim = Sim::new(3);
-    let mut setup = ShardSetup::new(1);
-    setup.config.enforce_fsync = true;
-    let mut shard = setup.start(&sim);
+    let mut shard = ShardSetup::new(1).enforcing_fsync(true).start(&sim);
     let hang = sim.disk().inject(Fault::stall().of(IoOp::Write).for_ever());
     let sent = shard.start_appends(0..1, &[100], Ack::Appended);
     shard.sleep_ms(50);
@@ -132,11 +126,7 @@ fn with_enforce_fsync_a_waiting_poll_returns_when_the_journal_is_synced() {
     let began = sim.clock().elapsed();
     let disk = sim.disk().clone();
     let polled = sim.run(async {
-        let pause = sim.clock().sleep(Duration::from_millis(10));
-        sim.platform().spawn().spawn(async move {
-            pause.await;
-            disk.lift(hang);
-        });
+        spawn_after(&sim, Duration::from_millis(10), async move { disk.lift(hang) });
         let max_wait = Duration::from_secs(10);
         shard.logs[0].poll(PollQuery { max_wait, ..query(From::First, 1, 1) }).await
     });
@@ -151,7 +141,7 @@ fn a_poll_of_damage_does_not_resume_at_an_earlier_journaled_batch() {
     setup.limits.cache_bytes = 0;
     let mut shard = setup.start(&sim);
     // Drained batches stay in the backlog until the mark is stored.
-    sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on("manifest").for_ever());
+    fail_all(&sim, errno::EIO, IoOp::Write, "manifest");
     for size in [70_000, 100, 70_000] {
         shard.append_rounds(1, 0..1, size);
         shard.sleep_ms(1_500);

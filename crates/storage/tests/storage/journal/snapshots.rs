@@ -12,7 +12,7 @@ fn a_snapshot_includes_durable_batches_that_a_poisoned_partition_could_not_drain
         let sim = Sim::new(1);
         let mut shard = ShardSetup::new(1).start(&sim);
         shard.append_rounds(3, 0..1, 100);
-        let drain = sim.disk().inject(Fault::fail(errno::EIO).of(op).on(".log").for_ever());
+        let drain = fail_all(&sim, errno::EIO, op, ".log");
         // The first snapshot triggers a drain, which fails and poisons the partition. The second
         // snapshot finds the partition already poisoned.
         for _ in 0..2 {
@@ -33,16 +33,14 @@ fn a_snapshot_includes_durable_batches_that_a_poisoned_partition_could_not_drain
 fn a_snapshot_includes_all_durable_batches_after_reopening_on_a_full_disk() {
     for (op, enforce_fsync) in [(IoOp::Write, false), (IoOp::Write, true), (IoOp::Sync, false)] {
         let sim = Sim::new(1);
-        let mut setup = ShardSetup::new(1);
-        setup.config.enforce_fsync = enforce_fsync;
-        let mut shard = setup.start(&sim);
+        let mut shard = ShardSetup::new(1).enforcing_fsync(enforce_fsync).start(&sim);
         let full = || Fault::fail(errno::ENOSPC).of(IoOp::Write).for_ever();
         sim.disk().inject(full().on(MANIFEST_FILE));
         shard.append_rounds(1, 0..1, 100);
         drop(sim.run(async { shard.logs[0].snapshot().await }));
         shard.append_rounds(3, 0..1, 100);
         assert_eq!(shard.stats().batches, 4);
-        let drain = sim.disk().inject(Fault::fail(errno::EIO).of(op).on(".log").for_ever());
+        let drain = fail_all(&sim, errno::EIO, op, ".log");
         drop(sim.run(async { shard.logs[0].snapshot().await }));
         assert!(shard.logs[0].fault().is_some(), "{op:?}, enforce_fsync {enforce_fsync}");
         sim.disk().lift(drain);

@@ -31,16 +31,19 @@ pub(super) struct ShardSetup {
 impl ShardSetup {
     /// Returns a setup in which every small batch is journaled.
     pub(super) fn new(partitions: usize) -> ShardSetup {
-        let config = small_segment_config();
-        let limits = SharedLimits::default();
         ShardSetup {
             partition_count: partitions,
             max_partitions_without_journal: 0,
-            config,
-            limits,
+            config: small_segment_config(),
+            limits: SharedLimits::default(),
             accepts_journal_loss: false,
             grows_to: None,
         }
+    }
+
+    pub(super) fn enforcing_fsync(mut self, enforce_fsync: bool) -> ShardSetup {
+        self.config.enforce_fsync = enforce_fsync;
+        self
     }
 
     pub(super) fn start(self, sim: &Sim) -> TestShard<'_> {

@@ -21,20 +21,15 @@ fn appends_to_many_partitions_share_one_journal_write_and_sync() {
         [(Ack::Durable, false, 1), (Ack::Written, false, 0), (Ack::Written, true, 1)]
     {
         let sim = Sim::new(1);
-        let mut setup = ShardSetup::new(64);
-        setup.config.enforce_fsync = enforce_fsync;
-        let mut shard = setup.start(&sim);
+        let mut shard = ShardSetup::new(64).enforcing_fsync(enforce_fsync).start(&sim);
         // Warm up first. The journal's first durable write also zero-fills the space after it, and
         // that extra write must not be counted below.
         shard.append_to_each(0..64, &[100], ack);
         sim.disk().clear_trace();
         shard.append_to_each(0..64, &[100], ack);
         let trace = sim.disk().trace();
-        assert_eq!(
-            (count_io_calls(&sim, IoOp::Write, JOURNAL_FILE), trace.len()),
-            (1, 1),
-            "nothing else is touched"
-        );
+        assert_eq!(count_io_calls(&sim, IoOp::Write, JOURNAL_FILE), 1, "nothing else is touched");
+        assert_eq!(trace.len(), 1, "nothing else is touched");
         assert_eq!(trace[0].dsync, syncs == 1);
         let stats = shard.stats();
         assert_eq!((stats.batches, stats.writes, stats.syncs), (128, 2, 2 * syncs as u64));
@@ -68,10 +63,8 @@ fn a_drain_of_several_writes_allocates_and_syncs_once() {
     }
     shard.sleep_ms(100);
     assert!(count_io_calls(&sim, IoOp::Write, ".log") > 4);
-    assert_eq!(
-        (count_io_calls(&sim, IoOp::Allocate, ".log"), count_io_calls(&sim, IoOp::Sync, ".log")),
-        (1, 1)
-    );
+    assert_eq!(count_io_calls(&sim, IoOp::Allocate, ".log"), 1);
+    assert_eq!(count_io_calls(&sim, IoOp::Sync, ".log"), 1);
     shard.assert_survives_power_cut();
 }
 
@@ -167,11 +160,8 @@ fn a_partition_switches_between_the_journal_and_its_segment_without_loss() {
                 assert!(shard.await_replies(burst).is_empty());
                 let before = shard.stats().batches;
                 shard.append_rounds(1, 0..1, 100);
-                shard.append_to_each(
-                    0..1,
-                    &[100],
-                    if switch + 1 == switches { Ack::Durable } else { Ack::Written },
-                );
+                let ack = if switch + 1 == switches { Ack::Durable } else { Ack::Written };
+                shard.append_to_each(0..1, &[100], ack);
                 assert_eq!(shard.stats().batches, before, "it stays with the segment");
             } else {
                 shard.sleep_ms(1_100);
@@ -221,17 +211,14 @@ fn journal_wraparounds_lose_nothing_and_replay_nothing_twice() {
     for (seed, enforce_fsync) in [(1, false), (2, true)] {
         let sim = Sim::new(seed);
         let mut rng = Rng::new(seed);
-        let mut setup = ShardSetup::new(3);
-        setup.config.enforce_fsync = enforce_fsync;
-        let mut shard = setup.start(&sim);
+        let mut shard = ShardSetup::new(3).enforcing_fsync(enforce_fsync).start(&sim);
         let mut replayed = 0;
         for _ in 0..3 {
             while shard.stats().bytes_written < 6 * RING_BYTES {
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
                 shard.append_to_each(0..3, &[rng.index(12_000), rng.index(100)], ack);
-                assert!(
-                    shard.stats().backlog_bytes <= RING_BYTES && shard.journal_notices().is_empty()
-                );
+                assert!(shard.stats().backlog_bytes <= RING_BYTES);
+                assert!(shard.journal_notices().is_empty());
                 assert!(shard.models[0].end_offset() < 2_000, "the journal is not used");
             }
             shard.append_rounds(1, 0..3, 100);

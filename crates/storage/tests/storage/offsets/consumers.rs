@@ -1,12 +1,13 @@
 //! Consumer offsets: how they are persisted, limited in number, clamped to the log's end, and used
 //! by polls.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::sync::Arc;
 
-use super::OFFSETS_FILE;
+use super::{
+    OFFSETS_FILE, closed_log_with_offset, fail_offsets_file_opens, lose_log_end_below_offset,
+    offset_after_reopening,
+};
 use crate::common::*;
 use corelog_format::{Identifier, Name, OffsetFile, OffsetRecord};
 use corelog_storage::{ConsumerKey, OffsetError, OpenDamage, PollQuery};
@@ -59,9 +60,7 @@ fn an_offset_beyond_the_last_message_cannot_be_stored() {
         let log = open(sim.platform(), small_segment_config()).await;
         let empty = log.store_offset(consumer(1), 0, Ack::Appended).await.unwrap_err();
         assert!(matches!(empty, OffsetError::OutOfRange { offset: 0, last: None }), "{empty}");
-        for tag in 0..60 {
-            append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
-        }
+        append_batches(&log, 0..60, &[60_000], Ack::Durable).await;
         assert!(log.trim(40).await.unwrap().start > 0);
         // An offset below the log's start is allowed: the consumer then continues at the first
         // remaining message.
@@ -79,8 +78,7 @@ fn the_offset_table_grows_up_to_the_consumer_limit() {
     let sim = Sim::new(3);
     sim.run(async {
         let limits = SharedLimits { consumers: 600, ..SharedLimits::default() };
-        let (log, _) =
-            open_with_limits(sim.platform(), small_segment_config(), limits.clone()).await.unwrap();
+        let log = open_limited(sim.platform(), small_segment_config(), limits.clone()).await;
         append_and_flush(&log, &batch(1, &[100; 8]), Ack::Durable).await;
         for id in 0..600 {
             let ack = if id % 50 == 0 { Ack::Durable } else { Ack::Appended };
@@ -97,15 +95,14 @@ fn the_offset_table_grows_up_to_the_consumer_limit() {
         log.delete_offset(consumer_group(0), Ack::Appended).await.unwrap();
         log.store_offset(consumer(0), 0, Ack::Appended).await.unwrap();
         log.close().await.unwrap();
-        let (log, _) =
-            open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
+        let log = open_limited(sim.platform(), small_segment_config(), limits).await;
         for id in 0..600 {
             let stored = log.consumer_offset(consumer(id * 7)).unwrap();
             assert_eq!(stored, Some(if id == 1 { 0 } else { u64::from(id) % 8 }), "{id}");
         }
         log.close().await.unwrap();
     });
-    let file = sim.disk().contents(default_location().dir.join(OFFSETS_FILE)).unwrap();
+    let file = sim.disk().contents(partition_file(OFFSETS_FILE)).unwrap();
     assert_eq!(file.len(), 2 * 16_384);
 }
 
@@ -135,7 +132,7 @@ fn no_offset_is_stored_for_a_deleted_group() {
         assert!(error.to_string().contains("group 0 was deleted"), "{error}");
         assert_eq!(stored_offsets(&log), [None, Some(2), None, Some(1)]);
         log.close().await.unwrap();
-        let (log, _) = try_open(sim.platform(), small_segment_config()).await.unwrap();
+        let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(stored_offsets(&log), [None, Some(2), None, Some(1)]);
     });
 }
@@ -183,13 +180,9 @@ fn a_consumer_offset_acknowledged_as_durable_survives_a_power_cut() {
             log.store_offset(consumer(1), 2, ack).await.unwrap();
         });
         sim.disk().power_cut(1);
-        sim.run(async {
-            let log = open(sim.platform(), config).await;
-            let stored = log.consumer_offset(consumer(1)).unwrap();
-            let waits = enforce_fsync || ack != Ack::Appended;
-            assert_eq!(stored, waits.then_some(2), "{enforce_fsync}, {ack:?}");
-            log.close().await.unwrap();
-        });
+        let waits = enforce_fsync || ack != Ack::Appended;
+        let stored = offset_after_reopening(&sim, consumer(1));
+        assert_eq!(stored, waits.then_some(2), "{enforce_fsync}, {ack:?}");
     }
 }
 
@@ -200,9 +193,7 @@ fn several_offset_stores_share_one_write() {
     let sim = Sim::new(4);
     sim.run(async {
         let log = log_with_messages(&sim, 10).await;
-        let writes = sim
-            .disk()
-            .inject(Fault::delay(Duration::ZERO).of(IoOp::Write).on(OFFSETS_FILE).for_ever());
+        let writes = count_operations(&sim, IoOp::Write, OFFSETS_FILE);
         for offset in 0..9 {
             log.store_offset(consumer(1), offset, Ack::Appended).await.unwrap();
         }
@@ -244,64 +235,44 @@ fn offsets_survive_a_power_cut_right_after_the_table_grows() {
                 continue;
             }
             grown += 1;
-            for cut in 0..10 {
-                let other = Sim::from_image(cut, &sim.disk().image_of_power_cut(cut));
-                other.run(async {
-                    let log = open(other.platform(), small_segment_config()).await;
-                    for id in 0..=id {
-                        let stored = log.consumer_offset(consumer(id)).unwrap();
-                        assert_eq!(stored, Some(u64::from(id % 10)), "{id}, grown {grown} times");
-                    }
-                });
-            }
+            check_after_power_cuts(&sim, 0..10, &small_segment_config(), async |log, _| {
+                for id in 0..=id {
+                    let stored = log.consumer_offset(consumer(id)).unwrap();
+                    assert_eq!(stored, Some(u64::from(id % 10)), "{id}, grown {grown} times");
+                }
+            });
         }
         assert!(grown >= 3, "{grown}");
         log.close().await.unwrap();
     });
 }
 
-/// The offsets that each consumer stored, and how many of those stores are guaranteed to be
-/// durable.
-#[derive(Default, Clone)]
-struct OffsetStoreHistory {
-    /// Each consumer's stored values, in order. `None` is a deletion.
-    offsets_by_consumer: BTreeMap<u32, Vec<Option<u64>>>,
-    /// For each consumer, the number of values up to the last one that was acknowledged as durable.
-    durable_store_count_by_consumer: BTreeMap<u32, usize>,
-}
+/// The offsets that each consumer may have after a crash: the last one that was acknowledged as
+/// durable, and those stored later. `None` is no offset.
+type AllowedOffsets = BTreeMap<u32, Vec<Option<u64>>>;
 
 /// Runs random stores and appends, with enough consumers to make the offsets file grow.
-async fn store_random_offsets(sim: &Sim, history: &RefCell<OffsetStoreHistory>, mut rng: Rng) {
+async fn store_random_offsets(sim: &Sim, allowed: &mut AllowedOffsets, mut rng: Rng) {
     let log = open(sim.platform(), LogConfig::default()).await;
     for tag in 0..200 {
         let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
         append_and_flush(&log, &batch(tag, &[50]), ack).await;
         let id = if rng.below(2) == 0 { rng.below(5) as u32 } else { tag as u32 * 3 + 100 };
-        let is_set = history
-            .borrow()
-            .offsets_by_consumer
-            .get(&id)
-            .is_some_and(|set| set.last() != Some(&None));
+        let values = allowed.entry(id).or_insert_with(|| vec![None]);
+        let is_set = values.last() != Some(&None);
         let value = if is_set && rng.below(8) == 0 { None } else { Some(rng.below(tag + 1)) };
-        let number = {
-            let mut history = history.borrow_mut();
-            let set = history.offsets_by_consumer.entry(id).or_default();
-            set.push(value);
-            set.len()
-        };
+        values.push(value);
         let ack = if rng.below(3) == 0 { Ack::Durable } else { Ack::Appended };
         match value {
             Some(offset) => log.store_offset(consumer(id), offset, ack).await.unwrap(),
             None => log.delete_offset(consumer(id), ack).await.unwrap(),
         }
         if ack == Ack::Durable {
-            history.borrow_mut().durable_store_count_by_consumer.insert(id, number);
+            *values = vec![value];
         }
     }
     log.close().await.unwrap();
-    let all: Vec<_> =
-        history.borrow().offsets_by_consumer.iter().map(|(id, set)| (*id, set.len())).collect();
-    history.borrow_mut().durable_store_count_by_consumer.extend(all);
+    allowed.values_mut().for_each(|values| drop(values.drain(..values.len() - 1)));
 }
 
 /// The run ends at a random point, by a kill or a power cut. Each consumer then has its last
@@ -312,35 +283,22 @@ fn durable_offsets_survive_a_crash_at_any_point() {
     for seed in 0..150 {
         let sim = Sim::new(seed);
         let mut rng = Rng::new(seed);
-        let history = RefCell::new(OffsetStoreHistory::default());
+        let mut history = AllowedOffsets::new();
         let steps = rng.between(50, 1_500);
         let is_power_cut = rng.below(2) == 0;
         let ended =
-            sim.run_until_halt(steps, store_random_offsets(&sim, &history, Rng::new(seed + 1)));
+            sim.run_until_halt(steps, store_random_offsets(&sim, &mut history, Rng::new(seed + 1)));
         halted += u32::from(ended.is_none());
-        match is_power_cut {
-            true => sim.disk().power_cut(seed),
-            false => sim.disk().process_kill(seed),
-        }
-        let history = history.into_inner();
+        crash(&sim, is_power_cut, seed);
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert!(report.damage.is_empty(), "seed {seed}: {report:?}");
             let last = log.readable_end().checked_sub(1);
-            for (id, set) in &history.offsets_by_consumer {
-                let from =
-                    history.durable_store_count_by_consumer.get(id).map_or(0, |count| count - 1);
+            for (id, allowed) in &history {
                 let stored = log.consumer_offset(consumer(*id)).unwrap();
-                let mut allowed: Vec<_> = set[from..].to_vec();
-                if !history.durable_store_count_by_consumer.contains_key(id) {
-                    allowed.push(None);
-                }
                 let clamp = |value: &Option<u64>| value.and_then(|v| last.map(|last| v.min(last)));
                 let fits = allowed.iter().any(|value| clamp(value) == stored);
-                assert!(
-                    fits,
-                    "seed {seed}, consumer {id}: {stored:?}, allowed {allowed:?}, {last:?}"
-                );
+                assert!(fits, "seed {seed}, consumer {id}: {stored:?} of {allowed:?}, {last:?}");
             }
             log.close().await.unwrap();
         });
@@ -353,35 +311,17 @@ fn durable_offsets_survive_a_crash_at_any_point() {
 #[test]
 fn an_offset_beyond_the_end_is_clamped_before_any_append() {
     for seed in 0..20 {
-        let sim = Sim::new(seed);
-        sim.run(async {
-            let log = log_with_messages(&sim, 3).await;
-            log.flush(Ack::Durable).await.unwrap();
-            for tag in 3..40 {
-                append_and_flush(&log, &batch(tag, &[5_000]), Ack::Appended).await;
-            }
-            log.store_offset(consumer_group(1), 39, Ack::Durable).await.unwrap();
-        });
-        sim.disk().power_cut(seed);
+        let sim = lose_log_end_below_offset(seed, consumer_group(1));
         let last = sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
             let last = log.readable_end() - 1;
             assert_eq!(log.consumer_offset(consumer_group(1)).unwrap(), Some(last.min(39)));
-            for tag in 40..80 {
-                append_and_flush(&log, &batch(tag, &[10]), Ack::Written).await;
-            }
+            append_batches(&log, 40..80, &[10], Ack::Written).await;
             last
         });
         sim.disk().process_kill(1);
-        sim.run(async {
-            let log = open(sim.platform(), small_segment_config()).await;
-            assert_eq!(
-                log.consumer_offset(consumer_group(1)).unwrap(),
-                Some(last.min(39)),
-                "seed {seed}"
-            );
-            log.close().await.unwrap();
-        });
+        let stored = offset_after_reopening(&sim, consumer_group(1));
+        assert_eq!(stored, Some(last.min(39)), "seed {seed}");
     }
 }
 
@@ -393,9 +333,8 @@ fn appends_are_refused_while_a_clamped_offset_cannot_be_stored() {
         log.store_offset(consumer_group(1), 29, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
         sim.disk().truncate(log_file(0), 0).unwrap();
-        sim.disk().delete(default_location().dir.join("manifest")).unwrap();
-        let fault =
-            sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(OFFSETS_FILE).for_ever());
+        sim.disk().delete(manifest_path()).unwrap();
+        let fault = fail_all(&sim, errno::EIO, IoOp::Write, OFFSETS_FILE);
         let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert!(report.read_only, "{report:?}");
         assert_eq!(log.readable_end(), 0, "the log is gone");
@@ -415,8 +354,7 @@ fn a_failed_offset_store_is_reported_and_retried() {
     sim.run(async {
         let log = log_with_messages(&sim, 10).await;
         log.store_offset(consumer(1), 1, Ack::Durable).await.unwrap();
-        let fault =
-            sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(OFFSETS_FILE).for_ever());
+        let fault = fail_all(&sim, errno::EIO, IoOp::Write, OFFSETS_FILE);
         let error = log.store_offset(consumer(1), 5, Ack::Durable).await.unwrap_err();
         let OffsetError::Io(io) = &error else { panic!("{error}") };
         assert_eq!(io.source.raw_os_error(), Some(errno::EIO));
@@ -427,23 +365,15 @@ fn a_failed_offset_store_is_reported_and_retried() {
         sim.clock().sleep(Duration::from_secs(3)).await;
     });
     sim.disk().process_kill(1);
-    sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(5));
-        log.close().await.unwrap();
-    });
+    assert_eq!(offset_after_reopening(&sim, consumer(1)), Some(5));
 }
 
 #[test]
 fn unreadable_offsets_return_an_error_instead_of_none() {
     let sim = Sim::new(7);
     sim.run(async {
-        let log = log_with_messages(&sim, 10).await;
-        log.store_offset(consumer(1), 4, Ack::Durable).await.unwrap();
-        log.close().await.unwrap();
-        let fault = sim
-            .disk()
-            .inject(Fault::fail(errno::EMFILE).of(IoOp::Open).on(OFFSETS_FILE).for_ever());
+        closed_log_with_offset(&sim, 4).await;
+        let fault = fail_offsets_file_opens(&sim);
         let log = open(sim.platform(), small_segment_config()).await;
         let error = log.consumer_offset(consumer(1)).unwrap_err();
         assert!(matches!(error, OffsetError::Unreadable(_)), "{error}");
@@ -451,7 +381,7 @@ fn unreadable_offsets_return_an_error_instead_of_none() {
         assert!(matches!(error, OffsetError::Unreadable(_)), "{error}");
         let next = log.poll(query(From::Next(consumer(1)), 1, 1)).await.map(drop).unwrap_err();
         assert!(matches!(next, PollError::Offsets(_)), "{next}");
-        assert_eq!(poll(&log, From::First, 1, 1).await.unwrap().message_count, 1);
+        assert_eq!(poll_one(&log, From::First).await.message_count, 1);
         sim.disk().lift(fault);
         log.close().await.unwrap();
         let log = open(sim.platform(), small_segment_config()).await;
@@ -469,12 +399,12 @@ fn the_offsets_file_survives_one_damaged_slot_and_reports_damage_to_both() {
         log.store_offset(consumer(1), 2, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
         // The first store created the file and wrote slot A. The second store wrote slot B.
-        sim.disk().flip_bit(default_location().dir.join(OFFSETS_FILE), 4096 + 60, 0).unwrap();
+        sim.disk().flip_bit(partition_file(OFFSETS_FILE), 4096 + 60, 0).unwrap();
         let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(1));
         assert!(report.damage.is_empty());
         log.close().await.unwrap();
-        sim.disk().flip_bit(default_location().dir.join(OFFSETS_FILE), 60, 0).unwrap();
+        sim.disk().flip_bit(partition_file(OFFSETS_FILE), 60, 0).unwrap();
         let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), None);
         assert_eq!(report.damage, [OpenDamage::ConsumerOffsets]);
@@ -492,7 +422,7 @@ fn an_empty_zeroed_or_oversized_offsets_file_is_reported_as_damaged() {
         let sim = Sim::new(8);
         sim.run(async {
             log_with_messages(&sim, 10).await.close().await.unwrap();
-            sim.disk().put(default_location().dir.join(OFFSETS_FILE), &vec![0; len]).unwrap();
+            sim.disk().put(partition_file(OFFSETS_FILE), &vec![0; len]).unwrap();
             let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
             assert_eq!(report.damage, [OpenDamage::ConsumerOffsets], "{len} bytes");
             log.close().await.unwrap();
@@ -505,7 +435,7 @@ fn offset_files_of_apache_iggy_are_imported() {
     let sim = Sim::new(9);
     sim.run(async {
         log_with_messages(&sim, 50).await.close().await.unwrap();
-        let dir = default_location().dir.join("offsets");
+        let dir = partition_file("offsets");
         let put = |path: &str, bytes: &[u8]| sim.disk().put(dir.join(path), bytes).unwrap();
         put("consumers/7", &OffsetRecord { offset: 41 }.encode());
         put("consumers/8", &900_u64.to_le_bytes());
@@ -577,9 +507,7 @@ fn a_waiting_poll_returns_on_the_first_message_or_on_timeout() {
         assert!(sim.clock().now_us() - before >= 300_000);
 
         let writer = log.clone();
-        let clock = sim.clock().clone();
-        sim.platform().spawn().spawn(async move {
-            clock.sleep(Duration::from_secs(5)).await;
+        spawn_after(&sim, Duration::from_secs(5), async move {
             append(&writer, &batch(7, &[10]), Ack::Appended);
         });
         let before = sim.clock().now_us();
@@ -589,18 +517,15 @@ fn a_waiting_poll_returns_on_the_first_message_or_on_timeout() {
 
         // A close does not wait for a waiting poll.
         let reader = log.clone();
-        let result = Rc::new(RefCell::new(None));
-        let slot = Rc::clone(&result);
         let query = PollQuery { from: From::Offset(3), ..make_query(Duration::from_secs(3_600)) };
-        sim.platform().spawn().spawn(async move {
-            *slot.borrow_mut() = Some(reader.poll(query).await.map(|polled| polled.messages));
-        });
+        let result =
+            spawn_task(&sim, async move { reader.poll(query).await.map(|it| it.messages) });
         sim.clock().sleep(Duration::from_millis(1)).await;
         let before = sim.clock().now_us();
         log.close().await.unwrap();
         sim.clock().sleep(Duration::from_millis(1)).await;
         assert!(sim.clock().now_us() - before < 60_000_000);
-        let result = result.borrow_mut().take().expect("the poll has returned");
+        let result = result.take().expect("the poll has returned");
         assert!(matches!(result, Ok(0) | Err(PollError::Closed)), "{result:?}");
     });
 }
@@ -609,7 +534,7 @@ fn a_waiting_poll_returns_on_the_first_message_or_on_timeout() {
 fn awaited_commits_keep_one_handle_and_still_reach_a_file_that_was_replaced_or_removed() {
     let sim = Sim::new(1);
     let disk = sim.disk();
-    let path = default_location().dir.join(OFFSETS_FILE);
+    let path = partition_file(OFFSETS_FILE);
     sim.run(async {
         let log = log_with_messages(&sim, 10).await;
         let commit = async |offset| {

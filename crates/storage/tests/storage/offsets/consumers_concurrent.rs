@@ -1,9 +1,6 @@
 //! Consumer offsets combined with other activity: segment deletion, directory errors and reopening.
 
-use std::cell::RefCell;
-use std::rc::Rc;
-
-use super::OFFSETS_FILE;
+use super::{OFFSETS_FILE, offset_after_reopening};
 use crate::common::*;
 use corelog_storage::{OffsetError, PollQuery};
 
@@ -13,10 +10,7 @@ use corelog_storage::{OffsetError, PollQuery};
 fn rewinding_a_consumer_stops_a_queued_deletion_from_removing_its_unread_segments() {
     let sim = Sim::new(13);
     sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        for tag in 0..80 {
-            append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
-        }
+        let (log, _) = filled_log(&sim, 80).await;
         sim.clock().sleep(Duration::from_secs(3)).await;
         let segments = segment_offsets(&sim);
         log.store_offset(consumer(1), 79, Ack::Durable).await.unwrap();
@@ -24,19 +18,14 @@ fn rewinding_a_consumer_stops_a_queued_deletion_from_removing_its_unread_segment
         let first = log.trim(segments[1]);
         sim.clock().sleep(Duration::from_millis(50)).await;
         assert_eq!(sim.disk().hits(stall), 1, "the trim is writing the manifest");
-        let deleted = Rc::new(RefCell::new(None));
         let deleter = log.clone();
-        let slot = Rc::clone(&deleted);
-        sim.platform().spawn().spawn(async move {
-            let result = deleter.delete_segments(u32::MAX).await;
-            *slot.borrow_mut() = Some(result);
-        });
+        let deleted = spawn_task(&sim, async move { deleter.delete_segments(u32::MAX).await });
         sim.clock().sleep(Duration::from_millis(50)).await;
         log.store_offset(consumer(1), segments[1], Ack::Appended).await.unwrap();
         sim.disk().lift(stall);
         assert_eq!(first.await.unwrap().segments, 1);
         sim.clock().sleep(Duration::from_secs(1)).await;
-        let deleted = deleted.borrow_mut().take().expect("it has ended").unwrap();
+        let deleted = deleted.take().expect("it has ended").unwrap();
         assert_eq!((deleted.start, deleted.segments), (segments[1], 0));
         assert_eq!(segment_offsets(&sim), segments[1..]);
         log.close().await.unwrap();
@@ -60,11 +49,7 @@ fn a_failed_directory_sync_during_an_offset_store_poisons_the_partition() {
         append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
     });
     sim.disk().power_cut(1);
-    sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(6));
-        log.close().await.unwrap();
-    });
+    assert_eq!(offset_after_reopening(&sim, consumer(1)), Some(6));
 }
 
 /// The offsets file grows by being replaced with one that has larger slots. Here the rename
@@ -79,7 +64,7 @@ fn the_offsets_file_is_recreated_after_a_partly_failed_growth() {
             log.store_offset(consumer(id), 1, Ack::Appended).await.unwrap();
         }
         log.store_offset(consumer(0), 2, Ack::Durable).await.unwrap();
-        let before = sim.disk().contents(default_location().dir.join(OFFSETS_FILE)).unwrap().len();
+        let before = sim.disk().contents(partition_file(OFFSETS_FILE)).unwrap().len();
         let stall = sim.disk().inject(Fault::stall().of(IoOp::Rename).on(OFFSETS_FILE));
         for id in 250..300 {
             log.store_offset(consumer(id), 1, Ack::Appended).await.unwrap();
@@ -93,9 +78,7 @@ fn the_offsets_file_is_recreated_after_a_partly_failed_growth() {
         let error = growing.await.unwrap_err();
         assert!(matches!(error, OffsetError::Io(_)), "{error}");
         sim.disk().set_open_files_max(usize::MAX);
-        assert!(
-            sim.disk().contents(default_location().dir.join(OFFSETS_FILE)).unwrap().len() > before
-        );
+        assert!(sim.disk().contents(partition_file(OFFSETS_FILE)).unwrap().len() > before);
         for id in 100..300 {
             log.delete_offset(consumer(id), Ack::Appended).await.unwrap();
         }
@@ -113,23 +96,26 @@ fn the_offsets_file_is_recreated_after_a_partly_failed_growth() {
     });
 }
 
+/// Writes a log of `messages` batches, which ends by a kill or a close. 18 batches fill a segment.
+fn sim_after_previous_run(messages: u64, ack: Ack, killed: bool) -> Sim {
+    let sim = Sim::new(messages);
+    sim.run(async {
+        let log = open(sim.platform(), small_segment_config()).await;
+        append_batches(&log, 0..messages, &[60_000], ack).await;
+        if !killed {
+            log.close().await.unwrap();
+        }
+    });
+    sim.disk().process_kill(messages);
+    sim
+}
+
 /// A log is reopened and more messages are appended. A consumer that polls with auto-commit gets
 /// each message exactly once, wherever segments and blocks end (OFF-1 in `known-failures.md`).
 #[test]
 fn a_consumer_skips_no_message_after_reopening() {
-    // 18 of these batches fill a segment.
     for (messages, killed) in (0..40).map(|n| (n % 20 + 10, n < 20)) {
-        let sim = Sim::new(messages);
-        sim.run(async {
-            let log = open(sim.platform(), small_segment_config()).await;
-            for tag in 0..messages {
-                append_and_flush(&log, &batch(tag, &[60_000]), Ack::Written).await;
-            }
-            if !killed {
-                log.close().await.unwrap();
-            }
-        });
-        sim.disk().process_kill(messages);
+        let sim = sim_after_previous_run(messages, Ack::Written, killed);
         sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
             append(&log, &batch(messages, &[100]), Ack::Appended);
@@ -142,15 +128,11 @@ fn a_consumer_skips_no_message_after_reopening() {
                 }
             });
             let mut served = Vec::new();
+            let mut next = query(From::Next(consumer(1)), 3, 1 << 20);
+            next.commit = Some(consumer(1));
+            next.max_wait = Duration::from_secs(5);
             while served.len() < messages as usize + 6 {
-                let polled = log
-                    .poll(PollQuery {
-                        commit: Some(consumer(1)),
-                        max_wait: Duration::from_secs(5),
-                        ..PollQuery::new(From::Next(consumer(1)), 3, 1 << 20)
-                    })
-                    .await
-                    .unwrap();
+                let polled = log.poll(next).await.unwrap();
                 assert!(polled.messages > 0, "{served:?}");
                 served.extend(polled.first_offset.unwrap()..polled.next_offset);
             }
@@ -165,24 +147,12 @@ fn a_consumer_skips_no_message_after_reopening() {
 #[test]
 fn the_first_message_after_reopening_is_served_before_it_is_written() {
     for (messages, killed) in (0..20).map(|n| (n % 10 * 2 + 1, n < 10)) {
-        let sim = Sim::new(messages);
-        sim.run(async {
-            let log = open(sim.platform(), small_segment_config()).await;
-            for tag in 0..messages {
-                append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
-            }
-            if !killed {
-                log.close().await.unwrap();
-            }
-        });
-        sim.disk().process_kill(messages);
+        let sim = sim_after_previous_run(messages, Ack::Durable, killed);
         sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
             let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
             let writer = log.clone();
-            let clock = sim.clock().clone();
-            sim.platform().spawn().spawn(async move {
-                clock.sleep(Duration::from_millis(50)).await;
+            spawn_after(&sim, Duration::from_millis(50), async move {
                 append(&writer, &batch(messages, &[100]), Ack::Appended);
             });
             let begun = sim.clock().now_us();

@@ -20,9 +20,9 @@ async fn open_with_sparse_offsets_file(sim: &Sim, consumers: u32) -> Log {
     let mut slot = [0; SLOT_LEN];
     OffsetTable { sequence: 1, incarnation: default_location().incarnation, entries }
         .encode(&mut slot);
-    sim.disk().put(default_location().dir.join(OFFSETS_FILE), &slot).unwrap();
+    sim.disk().put(partition_file(OFFSETS_FILE), &slot).unwrap();
     let how = Open { write: true, ..Open::default() };
-    let file = sim.disk().open(&default_location().dir.join(OFFSETS_FILE), how).await.unwrap();
+    let file = sim.disk().open(&partition_file(OFFSETS_FILE), how).await.unwrap();
     file.set_len(2 * SLOT_LEN as u64).await.unwrap();
     file.sync().await.unwrap();
     file.close().await.unwrap();
@@ -57,7 +57,7 @@ fn offsets_advance_on_a_full_disk_even_after_the_file_failed_to_grow() {
         log.store_offset(consumer(0), 1, Ack::Durable).await.unwrap();
         fill_disk(&sim);
         log.store_offset(consumer(253), 1, Ack::Durable).await.unwrap_err();
-        assert!(!sim.disk().exists(default_location().dir.join("consumer_offsets.tmp")));
+        assert!(!sim.disk().exists(partition_file("consumer_offsets.tmp")));
         log.delete_offset(consumer(253), Ack::Durable).await.unwrap();
         assert_offset_updates_work_on_full_disk(&sim, &log).await;
     });

@@ -1,7 +1,7 @@
 //! A consumer offset beyond the end of the log is lowered at startup. Whatever interrupts that, no
 //! power cut may bring the former offset back once there are new messages, or they count as consumed.
 
-use super::{OFFSETS_FILE, RETRY_WAIT, fail_offsets_file_opens};
+use super::{OFFSETS_FILE, RETRY_WAIT, fail_offsets_file_opens, offset_after_reopening};
 use crate::common::*;
 use corelog_format::names::LOWERING_OFFSETS_FILE;
 
@@ -17,7 +17,7 @@ fn disk_with_offset_beyond_the_end(seed: u64, replaces_file: bool) -> Sim {
     });
     sim.disk().power_cut(seed);
     if replaces_file {
-        sim.disk().put(default_location().dir.join("consumer_offsets.tmp"), &[]).unwrap();
+        sim.disk().put(partition_file("consumer_offsets.tmp"), &[]).unwrap();
     }
     sim
 }
@@ -36,15 +36,11 @@ fn append_and_check_power_cuts(sim: &Sim, is_unreadable_at_first: bool, context:
         }
         append_and_flush(&log, &batch(4, &[10; 50]), Ack::Durable).await.base_offset
     });
-    for cut_seed in 0..8 {
-        let after = Sim::from_image(cut_seed, &sim.disk().image_of_power_cut(cut_seed));
-        let stored = after.run(async {
-            let log = open(after.platform(), small_segment_config()).await;
-            log.consumer_offset(consumer(1)).unwrap()
-        });
-        assert_eq!(stored, Some(first_new - 1), "{context}, cut {cut_seed}");
-    }
-    assert!(sim.disk().contents(default_location().dir.join(LOWERING_OFFSETS_FILE)).is_err());
+    check_after_power_cuts(sim, 0..8, &small_segment_config(), async |log, cut| {
+        let stored = log.consumer_offset(consumer(1)).unwrap();
+        assert_eq!(stored, Some(first_new - 1), "{context}, cut {cut}");
+    });
+    assert!(sim.disk().contents(partition_file(LOWERING_OFFSETS_FILE)).is_err());
     first_new < 40
 }
 
@@ -59,54 +55,35 @@ fn disks_killed_at_each_operation(replaces_file: bool) -> impl Iterator<Item = (
             let is_halted = sim.run_until_halt(u64::MAX, opening).is_none();
             sim.disk().process_kill(seed);
             sim.disk().lift_all();
-            is_halted.then(|| (sim, format!("seed {seed}, killed at operation {nth}")))
+            let context = format!("new file: {replaces_file}, seed {seed}, killed at {nth}");
+            is_halted.then_some((sim, context))
         })
     })
 }
 
-fn check_every_kill(replaces_file: bool, is_unreadable_at_first: bool) {
-    let lowered = disks_killed_at_each_operation(replaces_file)
-        .filter(|(sim, context)| append_and_check_power_cuts(sim, is_unreadable_at_first, context))
-        .count();
-    assert!(lowered > 20, "only {lowered} runs had an offset to lower");
-}
-
 #[test]
-fn an_offset_that_a_killed_process_lowered_in_its_slot_stays_lowered() {
-    check_every_kill(false, false);
-}
-
-#[test]
-fn an_offset_that_a_killed_process_lowered_in_a_new_file_stays_lowered() {
-    check_every_kill(true, false);
-}
-
-#[test]
-fn an_offset_in_a_slot_stays_lowered_if_the_first_read_of_it_fails() {
-    check_every_kill(false, true);
-}
-
-#[test]
-fn an_offset_in_a_new_file_stays_lowered_if_the_first_read_of_it_fails() {
-    check_every_kill(true, true);
+fn an_offset_that_a_killed_process_lowered_stays_lowered_even_if_the_first_read_of_it_fails() {
+    for (replaces_file, read_fails) in [(false, false), (true, false), (false, true), (true, true)]
+    {
+        let lowered = disks_killed_at_each_operation(replaces_file)
+            .filter(|(sim, context)| append_and_check_power_cuts(sim, read_fails, context))
+            .count();
+        assert!(lowered > 20, "only {lowered} runs had an offset to lower");
+    }
 }
 
 #[test]
 fn an_offset_that_a_startup_could_not_read_does_not_return_above_new_messages() {
     let sim = disk_with_offset_beyond_the_end(1, false);
-    let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(OFFSETS_FILE);
-    sim.disk().inject(fault.for_ever());
+    fail_all(&sim, errno::EIO, IoOp::Read, OFFSETS_FILE);
     sim.run(async {
-        let (log, _) = try_open(sim.platform(), small_segment_config()).await.unwrap();
+        let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), None);
         assert_eq!(append_and_flush(&log, &batch(4, &[10; 50]), Ack::Durable).await.base_offset, 3);
     });
     sim.disk().power_cut(1);
     sim.disk().lift_all();
-    sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        assert_eq!(log.consumer_offset(consumer(1)).unwrap(), None);
-    });
+    assert_eq!(offset_after_reopening(&sim, consumer(1)), None);
 }
 
 #[test]
@@ -139,18 +116,15 @@ fn an_offset_that_a_startup_could_not_import_does_not_return_above_new_messages(
     let sim = Sim::new(1);
     sim.run(async {
         log_with_messages(&sim, 3).await.close().await.unwrap();
-        let path = default_location().dir.join("offsets/consumers/1");
+        let path = partition_file("offsets/consumers/1");
         sim.disk().put(path, &39_u64.to_le_bytes()).unwrap();
-        sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on("consumers/1").for_ever());
+        fail_all(&sim, errno::EIO, IoOp::Read, "consumers/1");
         let log = open(sim.platform(), small_segment_config()).await;
         append_and_flush(&log, &batch(4, &[10; 50]), Ack::Durable).await;
     });
     sim.disk().lift_all();
     sim.disk().power_cut(1);
-    sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        assert_eq!(log.consumer_offset(consumer(1)).unwrap(), None);
-    });
+    assert_eq!(offset_after_reopening(&sim, consumer(1)), None);
 }
 
 #[test]

@@ -6,16 +6,13 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::{OFFSETS_FILE, RETRY_WAIT, fail_offsets_file_opens};
+use super::{
+    OFFSETS_FILE, RETRY_WAIT, closed_log_with_offset, fail_offsets_file_opens,
+    lose_log_end_below_offset, offset_after_reopening,
+};
 use crate::common::*;
 use corelog_format::{SLOT_LEN, checksum};
-use corelog_io::sim::FaultId;
 use corelog_storage::{ConsumerKey, Notice, Observer, OffsetError};
-
-/// Injects a harmless fault whose hit count is the number of times that the offsets file is opened.
-fn start_counting_opens(sim: &Sim) -> FaultId {
-    sim.disk().inject(Fault::delay(Duration::ZERO).of(IoOp::Open).on(OFFSETS_FILE).for_ever())
-}
 
 fn append_and_get_error(log: &Log) -> Option<AppendError> {
     append(log, &batch(99, &[10]), Ack::Durable).get().expect("completed at once").err()
@@ -29,10 +26,7 @@ fn stored_offset(log: &Log, key: ConsumerKey) -> Option<u64> {
 fn unreadable_offsets_are_retried_and_the_partition_resumes() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        for tag in 0..40 {
-            append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
-        }
+        let (log, _) = filled_log(&sim, 40).await;
         log.store_offset(consumer(1), 30, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
         let segments = segment_offsets(&sim);
@@ -47,7 +41,7 @@ fn unreadable_offsets_are_retried_and_the_partition_resumes() {
         assert!(matches!(error, OffsetError::Unreadable(_)), "{error}");
         let next = log.poll(query(From::Next(consumer(1)), 1, 1)).await.map(drop).unwrap_err();
         assert!(matches!(next, PollError::Offsets(_)), "{next}");
-        assert_eq!(poll(&log, From::First, 1, 1).await.unwrap().message_count, 1);
+        assert_eq!(poll_one(&log, From::First).await.message_count, 1);
         let error = append_and_get_error(&log);
         assert!(matches!(error, Some(AppendError::Offsets(_))), "{error:?}");
         assert_eq!(log.stats().append_errors, 1);
@@ -57,9 +51,9 @@ fn unreadable_offsets_are_retried_and_the_partition_resumes() {
         sim.disk().lift(fault);
         sim.clock().sleep(RETRY_WAIT).await;
         assert_eq!(stored_offset(&log, consumer(1)), Some(30));
-        assert_eq!(append_and_flush(&log, &batch(40, &[10]), Ack::Durable).await.base_offset, 40);
+        assert_eq!(append_one(&log, 40, 10).await, 40);
         assert!(log.delete_segments(9).await.unwrap().segments > 0);
-        let opens = start_counting_opens(&sim);
+        let opens = count_operations(&sim, IoOp::Open, OFFSETS_FILE);
         sim.clock().sleep(Duration::from_secs(10)).await;
         assert_eq!(sim.disk().hits(opens), 0, "once is enough");
         log.close().await.unwrap();
@@ -71,16 +65,7 @@ fn unreadable_offsets_are_retried_and_the_partition_resumes() {
 #[test]
 fn an_offset_beyond_the_end_is_clamped_before_any_append() {
     for seed in 0..20 {
-        let sim = Sim::new(seed);
-        sim.run(async {
-            let log = log_with_messages(&sim, 3).await;
-            log.flush(Ack::Durable).await.unwrap();
-            for tag in 3..40 {
-                append_and_flush(&log, &batch(tag, &[5_000]), Ack::Appended).await;
-            }
-            log.store_offset(consumer(1), 39, Ack::Durable).await.unwrap();
-        });
-        sim.disk().power_cut(seed);
+        let sim = lose_log_end_below_offset(seed, consumer(1));
         let last = sim.run(async {
             let fault = fail_offsets_file_opens(&sim);
             let log = open(sim.platform(), small_segment_config()).await;
@@ -100,17 +85,11 @@ fn an_offset_beyond_the_end_is_clamped_before_any_append() {
                 sim.clock().sleep(RETRY_WAIT).await;
             }
             assert_eq!(stored_offset(&log, consumer(1)), Some(last.min(39)), "seed {seed}");
-            for tag in 40..80 {
-                append_and_flush(&log, &batch(tag, &[10]), Ack::Written).await;
-            }
+            append_batches(&log, 40..80, &[10], Ack::Written).await;
             last
         });
         sim.disk().process_kill(1);
-        sim.run(async {
-            let log = open(sim.platform(), small_segment_config()).await;
-            assert_eq!(stored_offset(&log, consumer(1)), Some(last.min(39)), "seed {seed}");
-            log.close().await.unwrap();
-        });
+        assert_eq!(offset_after_reopening(&sim, consumer(1)), Some(last.min(39)), "seed {seed}");
     }
 }
 
@@ -136,11 +115,7 @@ fn groups_deleted_while_offsets_are_unreadable_lose_their_offsets() {
         sim.clock().sleep(RETRY_WAIT).await;
     });
     sim.disk().process_kill(1);
-    sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        assert_eq!(stored_offset(&log, ConsumerKey::group(1)), None, "that is durable");
-        log.close().await.unwrap();
-    });
+    assert_eq!(offset_after_reopening(&sim, ConsumerKey::group(1)), None, "that is durable");
 }
 
 /// Idle handles are closed to free a descriptor for the offsets file, as for any other file.
@@ -148,19 +123,15 @@ fn groups_deleted_while_offsets_are_unreadable_lose_their_offsets() {
 fn idle_handles_are_closed_to_open_the_offsets_file() {
     let sim = Sim::new(4);
     sim.run(async {
-        let log = log_with_messages(&sim, 10).await;
-        log.store_offset(consumer(1), 4, Ack::Durable).await.unwrap();
-        log.close().await.unwrap();
+        closed_log_with_offset(&sim, 4).await;
         let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
         let shared = Shared::new(sim.platform().clone(), limits);
-        let other = Location { dir: default_location().dir.join("other"), ..default_location() };
-        let (other, _) = Log::open(shared.clone(), other, small_segment_config()).await.unwrap();
-        for tag in 0..40 {
-            append_and_flush(&other, &batch(tag, &[60_000]), Ack::Durable).await;
-        }
-        assert_eq!(poll(&other, From::First, 1, 1).await.unwrap().message_count, 1);
+        let other = Location { dir: partition_file("other"), ..default_location() };
+        let other = open_at(&shared, other, small_segment_config()).await;
+        append_batches(&other, 0..40, &[60_000], Ack::Durable).await;
+        assert_eq!(poll_one(&other, From::First).await.message_count, 1);
         sim.disk().inject(Fault::fail(errno::EMFILE).of(IoOp::Open).on(OFFSETS_FILE));
-        let (log, _) = Log::open(shared, default_location(), small_segment_config()).await.unwrap();
+        let log = open_at(&shared, default_location(), small_segment_config()).await;
         assert_eq!(stored_offset(&log, consumer(1)), Some(4), "without a second's delay");
         log.close().await.unwrap();
     });
@@ -171,10 +142,8 @@ fn idle_handles_are_closed_to_open_the_offsets_file() {
 fn an_offsets_file_from_a_newer_release_is_left_unchanged() {
     let sim = Sim::new(5);
     sim.run(async {
-        let log = log_with_messages(&sim, 10).await;
-        log.store_offset(consumer(1), 4, Ack::Durable).await.unwrap();
-        log.close().await.unwrap();
-        let path = default_location().dir.join(OFFSETS_FILE);
+        closed_log_with_offset(&sim, 4).await;
+        let path = partition_file(OFFSETS_FILE);
         let mut newer = sim.disk().contents(&path).unwrap();
         newer[16] = 3;
         let sum = checksum::xxh3(&newer[16..SLOT_LEN]);
@@ -184,7 +153,7 @@ fn an_offsets_file_from_a_newer_release_is_left_unchanged() {
         let error = log.consumer_offset(consumer(1)).unwrap_err();
         assert!(matches!(error, OffsetError::Unreadable(_)), "{error}");
         assert!(matches!(append_and_get_error(&log), Some(AppendError::Offsets(_))));
-        let opens = start_counting_opens(&sim);
+        let opens = count_operations(&sim, IoOp::Open, OFFSETS_FILE);
         sim.clock().sleep(Duration::from_secs(10)).await;
         assert_eq!(sim.disk().hits(opens), 0);
         log.close().await.unwrap();
@@ -209,26 +178,20 @@ fn a_close_does_not_wait_for_offset_read_retries_and_observers_learn_of_failed_r
     }
     let sim = Sim::new(6);
     sim.run(async {
-        let log = log_with_messages(&sim, 10).await;
-        log.store_offset(consumer(1), 4, Ack::Durable).await.unwrap();
-        log.close().await.unwrap();
+        closed_log_with_offset(&sim, 4).await;
         let fault = fail_offsets_file_opens(&sim);
         let recorder = Rc::new(NoticeRecorder(RefCell::default()));
-        let observer: Rc<dyn Observer> = Rc::<NoticeRecorder>::clone(&recorder);
-        let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-        let shared = shared.observed_by(observer);
+        let shared = default_shared(&sim).observed_by(recorder.clone());
         for pause_ms in [0, 10, 1_000] {
-            let (log, _) =
-                Log::open(shared.clone(), default_location(), LogConfig::default()).await.unwrap();
+            let log = open_at(&shared, default_location(), LogConfig::default()).await;
             sim.clock().sleep(Duration::from_millis(pause_ms)).await;
             log.close().await.unwrap();
             assert!(matches!(append_and_get_error(&log), Some(AppendError::Closed)));
         }
-        let (log, _) =
-            Log::open(shared.clone(), default_location(), LogConfig::default()).await.unwrap();
+        let log = open_at(&shared, default_location(), LogConfig::default()).await;
         sim.disk().lift(fault);
         // The file becomes corrupt before the next retry reads it.
-        sim.disk().put(default_location().dir.join(OFFSETS_FILE), &[0xA5; 8192]).unwrap();
+        sim.disk().put(partition_file(OFFSETS_FILE), &[0xA5; 8192]).unwrap();
         sim.clock().sleep(RETRY_WAIT).await;
         assert_eq!(stored_offset(&log, consumer(1)), None);
         log.close().await.unwrap();

@@ -19,10 +19,7 @@ const CONSUMERS_TO_GROW_FILE: u32 = 400;
 fn kill_while_storing_offset(seed: u64, grows_file: bool) -> Option<Sim> {
     let sim = Sim::new(seed);
     sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        for tag in 0..60 {
-            append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
-        }
+        let (log, _) = filled_log(&sim, 60).await;
         log.store_offset(consumer(1), 0, Ack::Durable).await.unwrap();
         log.store_offset(consumer(1), DURABLE_OFFSET, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
@@ -69,18 +66,15 @@ fn consumer_offset_after_power_cut(sim: &Sim, cut_seed: u64) -> (Option<u64>, Op
 }
 
 fn offset_in_file(sim: &Sim) -> Option<u64> {
-    let bytes = sim.disk().contents(default_location().dir.join(OFFSETS_FILE)).unwrap();
+    let bytes = sim.disk().contents(partition_file(OFFSETS_FILE)).unwrap();
     let (table, ..) = corelog_format::OffsetTable::pick(&bytes).unwrap().unwrap();
     table.entries.iter().find(|entry| entry.id == 1).map(|entry| entry.offset)
 }
 
-fn assert_offset_is_durable(sim: &Sim, what: &str) {
+fn assert_offset_is_durable(sim: &Sim, offset: u64, what: &str) {
     for cut_seed in 0..20 {
-        assert_eq!(
-            consumer_offset_after_power_cut(sim, cut_seed).0,
-            Some(UNSYNCED_OFFSET),
-            "{what}, cut {cut_seed}"
-        );
+        let (stored, _) = consumer_offset_after_power_cut(sim, cut_seed);
+        assert_eq!(stored, Some(offset), "{what}, cut {cut_seed}");
     }
 }
 
@@ -92,13 +86,13 @@ fn offsets_found_at_startup_become_durable_within_a_second_or_on_close() {
             assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(UNSYNCED_OFFSET));
             log.close().await.unwrap();
         });
-        assert_offset_is_durable(&sim, "closed");
+        assert_offset_is_durable(&sim, UNSYNCED_OFFSET, "closed");
     }
     for sim in sims_killed_while_storing_offset() {
         sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
             sim.clock().sleep(SYNC_WAIT).await;
-            assert_offset_is_durable(&sim, "a second later");
+            assert_offset_is_durable(&sim, UNSYNCED_OFFSET, "a second later");
             let syncs = sim.disk().count(IoOp::Sync);
             sim.clock().sleep(Duration::from_secs(10)).await;
             assert_eq!(sim.disk().count(IoOp::Sync), syncs, "once is enough");
@@ -122,10 +116,8 @@ fn a_power_cut_in_the_first_offset_write_after_a_kill_keeps_the_old_or_new_offse
         for cut_seed in 0..40 {
             let (stored, report) = consumer_offset_after_power_cut(sim, cut_seed);
             assert!(report.damage.is_empty(), "{number}, cut {cut_seed}: {report:?}");
-            assert!(
-                [UNSYNCED_OFFSET, UNSYNCED_OFFSET + 1].map(Some).contains(&stored),
-                "{number}: {stored:?}"
-            );
+            let allowed = [UNSYNCED_OFFSET, UNSYNCED_OFFSET + 1].map(Some);
+            assert!(allowed.contains(&stored), "{number}: {stored:?}");
         }
     }
     // An acknowledged store survives, whether or not the file's rename was durable at startup.
@@ -133,13 +125,7 @@ fn a_power_cut_in_the_first_offset_write_after_a_kill_keeps_the_old_or_new_offse
         sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
             log.store_offset(consumer(1), UNSYNCED_OFFSET + 1, Ack::Durable).await.unwrap();
-            for cut_seed in 0..20 {
-                assert_eq!(
-                    consumer_offset_after_power_cut(&sim, cut_seed).0,
-                    Some(UNSYNCED_OFFSET + 1),
-                    "cut {cut_seed}"
-                );
-            }
+            assert_offset_is_durable(&sim, UNSYNCED_OFFSET + 1, "acknowledged");
             log.close().await.unwrap();
         });
     }
@@ -153,23 +139,21 @@ fn segments_are_deleted_only_below_durable_consumer_offsets() {
             let log = open(sim.platform(), small_segment_config()).await;
             let start = log.delete_segments(9).await.unwrap().start;
             assert!(start > DURABLE_OFFSET + 1, "{start}");
-            assert_offset_is_durable(&sim, "segments were deleted");
+            assert_offset_is_durable(&sim, UNSYNCED_OFFSET, "segments were deleted");
         });
     }
     // If the offsets cannot be made durable, the durable values are unknown, so no segment is
     // deleted.
     for sim in sims_killed_while_storing_offset() {
         sim.run(async {
-            let fault = Fault::fail(errno::EIO).of(IoOp::Sync).on(OFFSETS_FILE).for_ever();
-            let fault = sim.disk().inject(fault);
-            let made = Fault::fail(errno::EIO).of(IoOp::Open).on("consumer_offsets.tmp");
-            sim.disk().inject(made.for_ever());
+            let fault = fail_all(&sim, errno::EIO, IoOp::Sync, OFFSETS_FILE);
+            fail_all(&sim, errno::EIO, IoOp::Open, "consumer_offsets.tmp");
             let log = open(sim.platform(), small_segment_config()).await;
             assert_eq!(log.delete_segments(9).await.unwrap().segments, 0);
             assert!(sim.disk().hits(fault) > 0);
             sim.disk().lift_all();
             assert!(log.delete_segments(9).await.unwrap().segments > 0);
-            assert_offset_is_durable(&sim, "segments were deleted at last");
+            assert_offset_is_durable(&sim, UNSYNCED_OFFSET, "segments were deleted at last");
             log.close().await.unwrap();
         });
     }
@@ -177,18 +161,14 @@ fn segments_are_deleted_only_below_durable_consumer_offsets() {
     // previous durable offset limits which segments are deleted.
     let sim = Sim::new(1);
     sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        for tag in 0..60 {
-            append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
-        }
+        let (log, _) = filled_log(&sim, 60).await;
         log.store_offset(consumer(1), DURABLE_OFFSET, Ack::Durable).await.unwrap();
         log.store_offset(consumer(1), UNSYNCED_OFFSET, Ack::Appended).await.unwrap();
-        let full =
-            sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(OFFSETS_FILE).for_ever());
+        let full = fail_all(&sim, errno::EIO, IoOp::Write, OFFSETS_FILE);
         assert_eq!(log.delete_segments(9).await.unwrap().segments, 0);
         sim.disk().lift(full);
         assert!(log.delete_segments(9).await.unwrap().start > DURABLE_OFFSET + 1);
-        assert_offset_is_durable(&sim, "segments were deleted");
+        assert_offset_is_durable(&sim, UNSYNCED_OFFSET, "segments were deleted");
         // A deleted offset no longer blocks retention, once the deletion is durable.
         log.delete_offset(consumer(1), Ack::Appended).await.unwrap();
         assert!(log.delete_segments(9).await.unwrap().segments > 0);
@@ -210,7 +190,7 @@ fn the_offsets_file_is_replaced_after_a_failed_sync() {
             assert_eq!(sim.disk().hits(fault), 1);
             assert_eq!(sim.disk().count(IoOp::Rename), renames + 1);
             assert!(log.fault().is_none());
-            assert_offset_is_durable(&sim, "a new file");
+            assert_offset_is_durable(&sim, UNSYNCED_OFFSET, "a new file");
             log.close().await.unwrap();
         });
     }
@@ -236,9 +216,6 @@ fn a_commit_survives_although_the_first_directory_sync_after_a_kill_has_failed()
             let (log, _) = log.reopen().await.unwrap();
             log.store_offset(consumer(1), UNSYNCED_OFFSET + 1, Ack::Durable).await.unwrap();
         });
-        for cut_seed in 0..20 {
-            let (stored, _) = consumer_offset_after_power_cut(&sim, cut_seed);
-            assert_eq!(stored, Some(UNSYNCED_OFFSET + 1), "{is_sync_of_a_commit}, cut {cut_seed}");
-        }
+        assert_offset_is_durable(&sim, UNSYNCED_OFFSET + 1, &format!("{is_sync_of_a_commit}"));
     }
 }

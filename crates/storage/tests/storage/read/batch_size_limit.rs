@@ -9,7 +9,7 @@ fn polling_an_oversized_batch_fails_with_its_length_and_commits_no_consumer_offs
         let sim = Sim::new(1);
         let long = batch(2, &[payload]);
         sim.run(async {
-            let shared = Shared::new(sim.platform().clone(), Default::default());
+            let shared = default_shared(&sim);
             let open = || Log::open(shared.clone(), default_location(), LogConfig::default());
             let mut log = open().await.unwrap().0;
             for bytes in [&batch(1, &[10]), &long] {

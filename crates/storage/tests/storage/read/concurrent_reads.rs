@@ -1,11 +1,10 @@
 //! Polls while the log changes. No appended batch is skipped or wrongly reported as damaged.
 
-use std::future::{Future, poll_fn};
 use std::path::Path;
-use std::task::Poll;
 
 use crate::common::*;
 use corelog_io::Disk;
+use futures_util::future::poll_immediate;
 
 /// Returns limits under which written batches do not stay in memory.
 fn no_cache_limits() -> SharedLimits {
@@ -16,15 +15,13 @@ fn no_cache_limits() -> SharedLimits {
 fn a_poll_by_time_finds_the_first_batch_that_is_only_in_memory() {
     let sim = Sim::new(1);
     sim.run(async {
-        let (log, _) = open_with_limits(sim.platform(), LogConfig::default(), no_cache_limits())
-            .await
-            .unwrap();
+        let log = open_uncached(sim.platform(), LogConfig::default()).await;
         append_and_flush(&log, &batch(1, &[1_000]), Ack::Written).await;
         sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
         let unwritten = append_and_flush(&log, &batch(2, &[1_000]), Ack::Appended).await;
-        let got = poll(&log, From::Timestamp(unwritten.base_timestamp), 1, 1).await.unwrap();
+        let got = poll_one(&log, From::Timestamp(unwritten.base_timestamp)).await;
         assert_eq!((got.message_count, got.next_offset), (1, unwritten.base_offset + 1));
-        let after = poll(&log, From::Timestamp(unwritten.base_timestamp + 1), 1, 1).await.unwrap();
+        let after = poll_one(&log, From::Timestamp(unwritten.base_timestamp + 1)).await;
         assert_eq!(after.message_count, 0);
         sim.disk().lift_all();
     });
@@ -41,7 +38,7 @@ fn a_poll_by_time_finds_the_first_batch_of_a_segment_that_is_only_in_memory() {
         sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
         let first = first.ok().unwrap();
         assert_eq!((log.stats().segments, log.watermarks().written()), (2, 1));
-        let got = poll(&log, From::Timestamp(first.base_timestamp), 1, 1).await.unwrap();
+        let got = poll_one(&log, From::Timestamp(first.base_timestamp)).await;
         assert_eq!((got.message_count, got.next_offset), (1, first.base_offset + 1));
         sim.disk().lift_all();
     });
@@ -54,8 +51,7 @@ fn a_batch_longer_than_the_cache_is_served_while_its_writes_are_in_flight() {
     let sim = Sim::new(3);
     sim.run(async {
         let limits = SharedLimits { writes_in_flight: 1, ..no_cache_limits() };
-        let (log, _) =
-            open_with_limits(sim.platform(), LogConfig::default(), limits).await.unwrap();
+        let log = open_limited(sim.platform(), LogConfig::default(), limits).await;
         append_and_flush(&log, &batch(1, &[100]), Ack::Written).await;
         let slow = Fault::delay(Duration::from_millis(50)).of(IoOp::Write).on(".log");
         sim.disk().inject(slow.from_nth(2).for_ever());
@@ -64,7 +60,7 @@ fn a_batch_longer_than_the_cache_is_served_while_its_writes_are_in_flight() {
         sim.clock().sleep(Duration::from_millis(20)).await;
         assert_eq!(log.watermarks().written(), 1, "its end is still in flight");
         for from in [From::Timestamp(appended.base_timestamp), From::Offset(1), From::Last(1)] {
-            let got = poll(&log, from, 1, 1).await.unwrap();
+            let got = poll_one(&log, from).await;
             assert_same_batch(&got.batches()[0], &long, appended);
         }
         assert_eq!(poll(&log, From::First, 10, usize::MAX).await.unwrap().batches().len(), 2);
@@ -75,14 +71,11 @@ fn a_batch_longer_than_the_cache_is_served_while_its_writes_are_in_flight() {
 fn a_poll_in_progress_holds_no_file_lock_after_a_close() {
     let sim = Sim::new(4);
     sim.run(async {
-        let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
-        let (log, _) =
-            open_with_limits(sim.platform(), LogConfig::default(), limits).await.unwrap();
+        let log = open_uncached(sim.platform(), LogConfig::default()).await;
         append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         sim.disk().inject(Fault::delay(Duration::from_millis(500)).of(IoOp::Read).on(".log"));
         let mut pending_poll = Box::pin(poll(&log, From::First, 1, 1));
-        let begun = poll_fn(|cx| Poll::Ready(pending_poll.as_mut().poll(cx).is_pending()));
-        assert!(begun.await);
+        assert!(poll_immediate(&mut pending_poll).await.is_none());
         sim.clock().sleep(Duration::from_millis(10)).await;
         log.close().await.unwrap();
         open(sim.platform(), LogConfig::default()).await.close().await.unwrap();
@@ -97,18 +90,13 @@ fn a_poll_that_outlives_its_partition_leaves_no_stale_file_handle() {
     let sim = Sim::new(5);
     sim.run(async {
         let shared = Shared::new(sim.platform().clone(), no_cache_limits());
-        let open = async || {
-            let opened =
-                Log::open(shared.clone(), default_location(), small_segment_config()).await;
-            opened.unwrap().0
-        };
+        let open = || open_at(&shared, default_location(), small_segment_config());
         let log = open().await;
         append_and_flush(&log, &batch(1, &[1 << 20]), Ack::Written).await;
         append_and_flush(&log, &batch(2, &[10]), Ack::Written).await;
         sim.disk().inject(Fault::delay(Duration::from_millis(500)).of(IoOp::Open).on("00.log"));
         let mut pending_poll = Box::pin(poll(&log, From::First, 1, 1));
-        let begun = poll_fn(|cx| Poll::Ready(pending_poll.as_mut().poll(cx).is_pending()));
-        assert!(begun.await);
+        assert!(poll_immediate(&mut pending_poll).await.is_none());
         log.close().await.unwrap();
         assert_eq!(shared.open_handles(), 0);
         let _ = pending_poll.await;
@@ -119,7 +107,7 @@ fn a_poll_that_outlives_its_partition_leaves_no_stale_file_handle() {
         let bytes = batch(3, &[1 << 20]);
         let appended = append_and_flush(&log, &bytes, Ack::Written).await;
         append_and_flush(&log, &batch(4, &[10]), Ack::Written).await;
-        let got = poll(&log, From::First, 1, 1).await.unwrap();
+        let got = poll_one(&log, From::First).await;
         assert_same_batch(&got.batches()[0], &bytes, appended);
         drop(log);
         assert_eq!(shared.open_handles(), 1, "a task still holds it");
@@ -138,8 +126,7 @@ fn the_readable_end_never_moves_back_while_buffers_are_scarce() {
         sim.run(async {
             sim.disk().buffers().set_limit(12 << 10);
             let limits = SharedLimits { write_bytes: 4 << 10, ..no_cache_limits() };
-            let (log, _) =
-                open_with_limits(sim.platform(), LogConfig::default(), limits).await.unwrap();
+            let log = open_limited(sim.platform(), LogConfig::default(), limits).await;
             let replies: Vec<_> =
                 (0..20).map(|tag| append(&log, &batch(tag, &[7_000]), Ack::Appended)).collect();
             let mut end = 0;

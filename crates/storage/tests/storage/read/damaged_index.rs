@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::common::*;
-use corelog_format::{BatchBuilder, BatchHeader, IndexEntry, Message};
+use corelog_format::{BatchHeader, IndexEntry, Message};
 
 type DamageFn = fn(&Sim, PathBuf);
 
@@ -25,29 +25,12 @@ const INDEX_DAMAGE_CASES: &[(&str, DamageFn)] = &[
         bytes.extend(entry.encode());
         sim.disk().put(index, &bytes).unwrap();
     }),
-    ("positions off by one", |sim, index| {
-        let bytes = sim.disk().contents(&index).unwrap();
-        for (i, raw) in bytes.chunks_exact(24).enumerate().skip(1) {
-            let entry = IndexEntry::decode(raw.try_into().unwrap());
-            let entry = IndexEntry { position: entry.position + 1, ..entry };
-            sim.disk().overwrite(&index, i as u64 * 24, &entry.encode()).unwrap();
-        }
-    }),
+    ("positions off by one", |sim, index| change_index_entries(sim, &index, |it| it.position += 1)),
     ("times of other batches", |sim, index| {
-        let bytes = sim.disk().contents(&index).unwrap();
-        for (i, raw) in bytes.chunks_exact(24).enumerate().skip(1) {
-            let entry = IndexEntry::decode(raw.try_into().unwrap());
-            let entry = IndexEntry { base_timestamp: 1, ..entry };
-            sim.disk().overwrite(&index, i as u64 * 24, &entry.encode()).unwrap();
-        }
+        change_index_entries(sim, &index, |it| it.base_timestamp = 1)
     }),
     ("offsets of other batches", |sim, index| {
-        let bytes = sim.disk().contents(&index).unwrap();
-        for (i, raw) in bytes.chunks_exact(24).enumerate().skip(1) {
-            let entry = IndexEntry::decode(raw.try_into().unwrap());
-            let entry = IndexEntry { base_offset: entry.base_offset - 1, ..entry };
-            sim.disk().overwrite(&index, i as u64 * 24, &entry.encode()).unwrap();
-        }
+        change_index_entries(sim, &index, |it| it.base_offset -= 1)
     }),
 ];
 
@@ -72,7 +55,7 @@ fn lookups_are_correct_with_any_kind_of_index_damage() {
                 }
                 _ => {
                     config.segment_bytes = 1 << 20;
-                    sim.run(append_batches_and_close(sim.platform(), config.clone(), &sizes))
+                    write_closed_log(&sim, config.clone(), &sizes)
                 }
             };
             assert_eq!(segment_offsets(&sim).len() > 1, how == "sealed");
@@ -87,10 +70,10 @@ async fn check_lookups(sim: &Sim, config: LogConfig, model: &LogModel, what: &st
     let (log, report) = open_with_limits(sim.platform(), config, limits).await.unwrap();
     assert_eq!(report.damage, [], "{what}");
     for offset in [0, 1, 57, 123, 199] {
-        let got = poll(&log, From::Offset(offset), 1, 1).await.unwrap();
+        let got = poll_one(&log, From::Offset(offset)).await;
         assert_eq!(got.batches()[0].first_offset(), offset, "{what}");
         let time = model.batches[offset as usize].1.base_timestamp;
-        let got = poll(&log, From::Timestamp(time), 1, 1).await.unwrap();
+        let got = poll_one(&log, From::Timestamp(time)).await;
         assert_eq!(got.batches()[0].first_offset(), offset, "{what}");
     }
     model.assert_matches(&log, &mut Rng::new(3)).await;
@@ -99,30 +82,26 @@ async fn check_lookups(sim: &Sim, config: LogConfig, model: &LogModel, what: &st
 
 #[test]
 fn an_unusable_sealed_index_is_rebuilt_in_memory_and_on_disk() {
-    let config = LogConfig { index_step: 4096, ..small_segment_config() };
-    let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
+    let config = dense_index_config();
     for (what, damage_index) in INDEX_DAMAGE_CASES {
         let harmless = ["zero tail", "ahead of the log", "times of other batches"];
         for writable in [true, false] {
             let sim = Sim::new(5);
-            let model =
-                sim.run(append_batches_and_close(sim.platform(), config.clone(), &[7_000; 200]));
+            let model = write_closed_log(&sim, config.clone(), &[7_000; 200]);
             let original = sim.disk().contents(index_file(0)).unwrap();
             damage_index(&sim, index_file(0));
             let damaged = sim.disk().contents(index_file(0)).ok();
             sim.run(async {
-                let opened = open_with_limits(sim.platform(), config.clone(), limits.clone()).await;
-                let (log, _) = opened.unwrap();
+                let log = open_uncached(sim.platform(), config.clone()).await;
                 if !writable {
-                    let full = Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".index");
-                    sim.disk().inject(full.for_ever());
+                    fail_all(&sim, errno::ENOSPC, IoOp::Write, ".index");
                 }
                 for offset in [120, 60] {
-                    poll(&log, From::Offset(offset), 1, 1).await.unwrap();
+                    poll_one(&log, From::Offset(offset)).await;
                 }
                 sim.clock().sleep(Duration::from_millis(500)).await;
                 let before = log.stats().disk_read_bytes;
-                let got = poll(&log, From::Offset(110), 1, 1).await.unwrap();
+                let got = poll_one(&log, From::Offset(110)).await;
                 assert_eq!(got.next_offset, 111);
                 let read = log.stats().disk_read_bytes - before;
                 assert!(read < 60_000, "{what}: {read} bytes read for one batch");
@@ -144,39 +123,25 @@ fn an_unusable_sealed_index_is_rebuilt_in_memory_and_on_disk() {
 /// part of the enclosing batch, but must not be accepted as a batch themselves.
 #[test]
 fn an_index_entry_that_points_into_a_verified_payload_is_rejected() {
-    let config = LogConfig { index_step: 4096, ..small_segment_config() };
+    let config = dense_index_config();
     let sim = Sim::new(9);
     // The forged batch is valid except for its checksums, and has the offset of the next real
     // batch.
     let wanted = 8;
-    let forged = [
-        &BatchHeader {
-            partition_id: u64::from(PARTITION_ID),
-            base_offset: wanted,
-            base_timestamp: 1_700_000_000_000_000,
-            origin_timestamp: 1,
-            batch_length: 256 + 48,
-            batch_checksum: 1,
-            message_count: 1,
-        }
-        .encode()[..],
-        &[0; 48],
-    ]
-    .concat();
+    let header =
+        BatchHeader { base_timestamp: 1_700_000_000_000_000, ..forged_header(wanted, 256 + 48) };
+    let forged = [&header.encode()[..], &[0; 48]].concat();
     let mut payload = vec![0; 9_000];
     payload[1_000..][..forged.len()].copy_from_slice(&forged);
     sim.run(async {
         let log = open(sim.platform(), config.clone()).await;
         for tag in 0..160 {
-            let mut builder = BatchBuilder::new();
-            builder.push(Message::new(&payload).id(1 + tag)).unwrap();
-            append_and_flush(&log, &builder.finish().unwrap().into(), Ack::Written).await;
+            let bytes = batch_of(Message::new(&payload).id(1 + tag));
+            append_and_flush(&log, &bytes, Ack::Written).await;
         }
         log.close().await.unwrap();
     });
-    let bytes = sim.disk().contents(index_file(0)).unwrap();
-    let mut entries: Vec<IndexEntry> =
-        bytes.chunks_exact(24).map(|raw| IndexEntry::decode(raw.try_into().unwrap())).collect();
+    let mut entries = index_entries(&sim.disk().contents(index_file(0)).unwrap());
     let entry_index = entries.iter().position(|entry| entry.base_offset == wanted).unwrap();
     entries[entry_index].position = entries[entry_index - 1].position + 256 + 48 + 1_000;
     let bytes: Vec<u8> = entries.iter().flat_map(IndexEntry::encode).collect();
@@ -186,7 +151,7 @@ fn an_index_entry_that_points_into_a_verified_payload_is_rejected() {
         assert!(segment_offsets(&sim).len() > 1, "the first one is sealed");
         let around = poll(&log, From::Offset(0), 20, 1 << 20).await.unwrap();
         assert_eq!(around.message_count, 20, "all of it is verified and kept");
-        let got = poll(&log, From::Offset(wanted), 1, 1).await.unwrap();
+        let got = poll_one(&log, From::Offset(wanted)).await;
         assert_eq!(got.batches()[0].first_offset(), wanted);
         assert_eq!(got.bytes.len(), 256 + 48 + payload.len());
         log.close().await.unwrap();
@@ -195,9 +160,9 @@ fn an_index_entry_that_points_into_a_verified_payload_is_rejected() {
 
 #[test]
 fn the_index_of_a_damaged_sealed_segment_is_not_replaced() {
-    let config = LogConfig { index_step: 4096, ..small_segment_config() };
+    let config = dense_index_config();
     let sim = Sim::new(6);
-    sim.run(append_batches_and_close(sim.platform(), config.clone(), &[7_000; 200]));
+    write_closed_log(&sim, config.clone(), &[7_000; 200]);
     let index = sim.disk().contents(index_file(0)).unwrap();
     sim.disk().flip_bit(log_file(0), 50 * 7_304 + 300, 1).unwrap();
     // Add a wrong index entry before the damage, to trigger a rebuild of the index.
@@ -206,9 +171,8 @@ fn the_index_of_a_damaged_sealed_segment_is_not_replaced() {
     sim.disk().overwrite(index_file(0), 24 * 20, &wrong_entry.encode()).unwrap();
     let damaged = sim.disk().contents(index_file(0)).unwrap();
     sim.run(async {
-        let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
-        let (log, _) = open_with_limits(sim.platform(), config, limits).await.unwrap();
-        poll(&log, From::Offset(entry.base_offset), 1, 1).await.unwrap();
+        let log = open_uncached(sim.platform(), config).await;
+        poll_one(&log, From::Offset(entry.base_offset)).await;
         sim.clock().sleep(Duration::from_millis(500)).await;
         let error = poll(&log, From::Offset(50), 1, 1).await.unwrap_err();
         let PollError::Corrupt { resume_offset, .. } = error else { panic!("{error}") };

@@ -1,13 +1,10 @@
 //! The buffers that a poll holds while it waits for I/O. Buffers are finite, so polls could
 //! deadlock if they held buffers that no budget counts.
 
-use std::cell::Cell;
-use std::future::{Future, poll_fn};
 use std::pin::pin;
-use std::rc::Rc;
-use std::task::Poll;
 
 use crate::common::*;
+use futures_util::future::{join, poll_immediate};
 
 /// Returns limits with no cache, no read-ahead and small read windows (the file ranges that are
 /// read at once).
@@ -20,40 +17,20 @@ fn no_cache_limits() -> SharedLimits {
     }
 }
 
-/// Runs `work`, and returns its result and the peak number of read buffer bytes that were held
-/// while it waited for I/O.
-async fn peak_held_read_bytes<T>(sim: &Sim, work: impl Future<Output = T>) -> (T, usize) {
-    let most = Rc::new(Cell::new(0));
-    let done = Rc::new(Cell::new(false));
-    let seen = Rc::clone(&most);
-    let ended = Rc::clone(&done);
-    let platform = sim.platform().clone();
-    sim.platform().spawn().spawn(async move {
-        while !ended.get() {
-            // Every disk operation takes 1,000 us, so these samples are taken while all tasks are
-            // waiting.
-            platform.clock().sleep(Duration::from_micros(333)).await;
-            seen.set(seen.get().max(platform.disk().read_bytes_held()));
-        }
-    });
-    let result = work.await;
-    done.set(true);
-    (result, most.get())
-}
-
 #[test]
 fn a_scanning_poll_releases_the_buffers_that_it_has_passed() {
     let sim = Sim::new(1);
-    sim.run(append_batches_and_close(sim.platform(), small_segment_config(), &[20_000; 60]));
+    write_closed_log(&sim, small_segment_config(), &[20_000; 60]);
     // Without an index, the poll scans all earlier batches.
     sim.disk().delete(index_file(0)).unwrap();
     sim.run(async {
-        let (log, _) = open_with_limits(sim.platform(), small_segment_config(), no_cache_limits())
-            .await
-            .unwrap();
+        let log = open_limited(sim.platform(), small_segment_config(), no_cache_limits()).await;
         sim.disk().set_delay_us(1_000..=1_000);
         let one = poll(&log, From::Offset(40), 1, 1);
-        let (got, held) = peak_held_read_bytes(&sim, one).await;
+        let disk = sim.disk().clone();
+        let held_bytes = move || disk.read_bytes_held();
+        // Every disk operation takes 1,000 us, so the samples are taken while all tasks wait.
+        let (got, held) = sample_peak(&sim, Duration::from_micros(333), held_bytes, one).await;
         assert_eq!(got.unwrap().message_count, 1);
         assert!(log.stats().disk_read_bytes > 500_000, "many windows were passed");
         assert_eq!(held, 0, "held while the next window was waited for");
@@ -63,13 +40,11 @@ fn a_scanning_poll_releases_the_buffers_that_it_has_passed() {
 #[test]
 fn a_poll_over_its_buffer_budget_stops_at_the_end_of_a_segment() {
     let sim = Sim::new(2);
-    let model =
-        sim.run(append_batches_and_close(sim.platform(), small_segment_config(), &[200_000; 12]));
+    let model = write_closed_log(&sim, small_segment_config(), &[200_000; 12]);
     let next = segment_offsets(&sim)[1];
     sim.run(async {
         let limits = SharedLimits { held_bytes: 0, ..no_cache_limits() };
-        let (log, _) =
-            open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
+        let log = open_limited(sim.platform(), small_segment_config(), limits).await;
         let got = poll(&log, From::Offset(next - 1), u32::MAX, 1 << 20).await.unwrap();
         assert_eq!(got.next_offset, next, "the next segment would have to be waited for");
         model.assert_matches(&log, &mut corelog_io::sim::Rng::new(1)).await;
@@ -81,14 +56,12 @@ fn a_poisoned_partition_releases_the_buffers_of_unwritten_batches() {
     let sim = Sim::new(3);
     sim.run(async {
         let limits = SharedLimits { write_bytes: 64 << 10, ..SharedLimits::default() };
-        let (log, _) =
-            open_with_limits(sim.platform(), LogConfig::default(), limits).await.unwrap();
+        let log = open_limited(sim.platform(), LogConfig::default(), limits).await;
         let kept = batch(1, &[10_000]);
         append_and_flush(&log, &kept, Ack::Written).await;
         let before = sim.disk().buffers().used();
         sim.disk().set_delay_us(1_000..=1_000);
-        let fault = Fault::fail(errno::EIO).of(IoOp::Write).on(".log").for_ever();
-        let fault = sim.disk().inject(fault);
+        let fault = fail_all(&sim, errno::EIO, IoOp::Write, ".log");
         for tag in 2..100 {
             append(&log, &batch(tag, &[30_000]), Ack::Appended);
         }
@@ -119,13 +92,10 @@ fn an_idle_partition_holds_no_buffers_beyond_the_cache_budget() {
                     ..SharedLimits::default()
                 };
                 let config = LogConfig { enforce_fsync, ..small_segment_config() };
-                let (log, _) = open_with_limits(sim.platform(), config, limits).await.unwrap();
+                let log = open_limited(sim.platform(), config, limits).await;
                 for tag in 0..200 {
-                    append(
-                        &log,
-                        &batch(tag, &[1 + (tag as usize * 7_919) % 40_000]),
-                        Ack::Appended,
-                    );
+                    let bytes = batch(tag, &[1 + (tag as usize * 7_919) % 40_000]);
+                    append(&log, &bytes, Ack::Appended);
                     sim.clock().sleep(Duration::from_micros(tag * 13 % 700)).await;
                 }
                 log.flush(Ack::Written).await.unwrap();
@@ -145,38 +115,18 @@ fn an_idle_partition_holds_no_buffers_beyond_the_cache_budget() {
 fn polls_that_share_a_failed_read_retry_it_or_return_its_error() {
     for (times, fails) in [(1, false), (u64::MAX, true)] {
         let sim = Sim::new(6);
-        sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[20_000; 20]));
+        write_closed_log(&sim, LogConfig::default(), &[20_000; 20]);
         sim.run(async {
             let limits = SharedLimits { cache_bytes: 1 << 20, ..no_cache_limits() };
-            let opened = open_with_limits(sim.platform(), LogConfig::default(), limits).await;
-            let (log, _) = opened.unwrap();
-            poll(&log, From::Offset(0), 1, 1).await.unwrap();
+            let log = open_limited(sim.platform(), LogConfig::default(), limits).await;
+            poll_one(&log, From::Offset(0)).await;
             sim.disk().set_delay_us(1_000..=1_000);
-            let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(".log");
-            let fault = if fails { fault.for_ever() } else { fault.times(times) };
-            sim.disk().inject(fault);
+            sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log").times(times));
             let mut leader = pin!(poll(&log, From::Offset(10), 1, 1));
-            let mut follower = pin!(poll(&log, From::Offset(10), 1, 1));
-            let mut begun = false;
-            let mut first = None;
-            let mut second = None;
-            poll_fn(|cx| {
-                for turn in [begun, !begun] {
-                    let (future, result) = match turn {
-                        false => (leader.as_mut(), &mut first),
-                        true => (follower.as_mut(), &mut second),
-                    };
-                    if result.is_none()
-                        && let Poll::Ready(got) = future.poll(cx)
-                    {
-                        *result = Some(got);
-                    }
-                }
-                begun = true;
-                if first.is_some() && second.is_some() { Poll::Ready(()) } else { Poll::Pending }
-            })
-            .await;
-            for got in [first.unwrap(), second.unwrap()] {
+            assert!(poll_immediate(&mut leader).await.is_none());
+            // `join` polls its first future first.
+            let (follower, leader) = join(poll(&log, From::Offset(10), 1, 1), leader).await;
+            for got in [leader, follower] {
                 match got {
                     Ok(got) => assert!(!fails && got.message_count == 1),
                     Err(PollError::Unreadable { error, .. }) => {
@@ -200,8 +150,7 @@ fn a_close_succeeds_while_readers_hold_all_buffers() {
         let log = open(sim.platform(), LogConfig::default()).await;
         let mut views = Vec::new();
         while sim.disk().buffers().alloc(4096).is_some() {
-            let offset =
-                append_and_flush(&log, &batch(1, &[3_000]), Ack::Durable).await.base_offset;
+            let offset = append_one(&log, 1, 3_000).await;
             views.push(log.poll(query(From::Offset(offset), 1, 1)).await.unwrap());
             assert!(views.len() < 100, "poll results keep their buffers");
         }
@@ -222,8 +171,7 @@ fn offsets_become_durable_while_a_slow_append_holds_all_buffers() {
     sim.run(async {
         sim.disk().buffers().set_limit(64 << 10);
         let limits = SharedLimits { write_bytes: 4 << 10, ..no_cache_limits() };
-        let (log, _) =
-            open_with_limits(sim.platform(), LogConfig::default(), limits).await.unwrap();
+        let log = open_limited(sim.platform(), LogConfig::default(), limits).await;
         append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
         let _reply = append(&log, &batch(2, &[500_000]), Ack::Written);

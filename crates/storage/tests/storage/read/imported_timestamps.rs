@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::common::*;
 use corelog_format::layout::batch_header::BATCH_LENGTH;
-use corelog_format::{BatchBuilder, BatchHeader, IndexEntry, Message};
+use corelog_format::{BatchHeader, IndexEntry, Message};
 use corelog_storage::Retention;
 
 /// Writes segments as another server would, with one batch per timestamp and `batches_per_segment`
@@ -51,12 +51,11 @@ fn write_indexes(sim: &Sim) {
 
 async fn open_without_cache(sim: &Sim) -> Log {
     let config = LogConfig { index_step: 4096, ..LogConfig::default() };
-    let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
-    open_with_limits(sim.platform(), config, limits).await.unwrap().0
+    open_uncached(sim.platform(), config).await
 }
 
 async fn offset_at_time(log: &Log, time: u64) -> Option<u64> {
-    let got = poll(log, From::Timestamp(time), 1, 1).await.unwrap();
+    let got = poll_one(log, From::Timestamp(time)).await;
     (got.message_count > 0).then(|| got.next_offset - u64::from(got.message_count))
 }
 
@@ -123,11 +122,8 @@ fn lookups_match_a_linear_scan_when_timestamps_go_backwards() {
                         for time in timestamps_to_look_up(&have) {
                             let what = format!("{time} of {have:?}, {each} a segment, {round}");
                             let found = offset_at_time(&log, time).await;
-                            assert_eq!(
-                                found,
-                                offset_at_time_by_linear_scan(&all, time),
-                                "{what}, {moment}"
-                            );
+                            let scanned = offset_at_time_by_linear_scan(&all, time);
+                            assert_eq!(found, scanned, "{what}, {moment}");
                         }
                         // Append new batches, whose timestamps ascend.
                         for i in 0..5 * (1 - moment) {
@@ -175,36 +171,27 @@ fn repeated_lookups_among_unordered_timestamps_read_little() {
         assert!((len..len + len / 8).contains(&first), "all was walked once: {first}");
         // Lookups by offset rebuild the missing indexes.
         for offset in [100, 1_000, 2_000, 2_600] {
-            poll(&log, From::Offset(offset), 1, 1).await.unwrap();
+            poll_one(&log, From::Offset(offset)).await;
             sim.clock().sleep(Duration::from_secs(1)).await;
         }
         for _ in 0..40 {
             let time = rng.below(9_500);
             let before = read();
-            assert_eq!(
-                offset_at_time(&log, time).await,
-                offset_at_time_by_linear_scan(&all, time),
-                "{time}"
-            );
+            let scanned = offset_at_time_by_linear_scan(&all, time);
+            assert_eq!(offset_at_time(&log, time).await, scanned, "{time}");
             assert!(read() - before < 200_000, "{}", read() - before);
         }
         // Concurrent lookups share one scan.
-        let log = reopen_without_cache(&sim, log).await;
+        log.close().await.unwrap();
+        let log = open_without_cache(&sim).await;
         let before = read();
         for _ in 0..2 {
             let log = log.clone();
-            sim.platform().spawn().spawn(async move {
-                let _ = offset_at_time(&log, 9_300).await;
-            });
+            spawn_task(&sim, async move { offset_at_time(&log, 9_300).await });
         }
         offset_at_time(&log, 9_300).await;
         assert!(read() - before < first + 300_000, "{} and {first}", read() - before);
     });
-}
-
-async fn reopen_without_cache(sim: &Sim, log: Log) -> Log {
-    log.close().await.unwrap();
-    open_without_cache(sim).await
 }
 
 /// A lookup skips a damaged batch. It reports the damage only if that batch might be the result.
@@ -238,10 +225,8 @@ fn lookups_among_unordered_timestamps_find_intact_batches_despite_a_damaged_one(
                     Err(error) => panic!("{error}"),
                 };
                 let expect = scanned.map(|i| if i == damaged { None } else { Some(offsets[i]) });
-                assert!(
-                    expect == got.map(Some) || expect == Some(None),
-                    "{time} {damaged} {got:?}"
-                );
+                let is_expected = expect == got.map(Some) || expect == Some(None);
+                assert!(is_expected, "{time} {damaged} {got:?}");
             }
             assert!((hidden > 0) == hides && hidden < 20, "{hidden} {damaged}");
         });
@@ -286,10 +271,8 @@ fn a_corrupted_read_does_not_hide_an_intact_batch() {
         lookup_results_with_fault(&Fault::flip_read(), &[100, 500, 200, 600, 700], None, 400);
     assert_eq!(results, BTreeSet::from([3]));
     let times = [100, 200, 500, 300, 600, 700];
-    assert_eq!(
-        lookup_results_with_fault(&Fault::flip_read(), &times, Some(9_000), 400),
-        BTreeSet::new()
-    );
+    let results = lookup_results_with_fault(&Fault::flip_read(), &times, Some(9_000), 400);
+    assert_eq!(results, BTreeSet::new());
 }
 
 #[test]
@@ -299,15 +282,14 @@ fn a_timestamp_lookup_finds_a_batch_whose_length_field_was_misread_once() {
     let length = sim.disk().contents(log_file(0)).unwrap().len() / 3 + BATCH_LENGTH.at;
     sim.run(async {
         let log = open_without_cache(&sim).await;
-        let platform = sim.platform().clone();
+        let disk = sim.disk().clone();
         // Corrupt the length so that it exceeds the file, and restore it once the scan has tried to
         // read that much.
         sim.disk().flip_bit(log_file(0), length as u64 + 2, 0).unwrap();
         let delay = Fault::delay(Duration::from_secs(2));
         sim.disk().inject(delay.of(IoOp::Read).on(".log").from_nth(2));
-        sim.platform().spawn().spawn(async move {
-            platform.clock().sleep(Duration::from_secs(1)).await;
-            platform.disk().flip_bit(log_file(0), length as u64 + 2, 0).unwrap();
+        spawn_after(&sim, Duration::from_secs(1), async move {
+            disk.flip_bit(log_file(0), length as u64 + 2, 0).unwrap();
         });
         assert_eq!(offset_at_time(&log, 400).await, Some(3));
     });
@@ -340,21 +322,18 @@ fn origin_timestamps_affect_neither_lookups_nor_segment_age() {
         let claims = [0, 1, now / 1_000_000, now / 1_000, now + ten_years, u64::MAX];
         let mut kept: Vec<(u64, u64)> = Vec::new();
         for (round, claim) in claims.iter().cycle().take(60).enumerate() {
-            let mut builder = BatchBuilder::new();
             let payload = vec![round as u8; 60_000];
             let message = Message::new(&payload).id(1 + round as u128).origin_timestamp(*claim);
-            builder.push(message).unwrap();
-            let bytes: Bytes = builder.finish().unwrap().into();
-            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
+            let appended = append_and_flush(&log, &batch_of(message), Ack::Durable).await;
             let clock = now..now + 3_600_000_000;
             assert!(clock.contains(&appended.base_timestamp), "our time, not {claim}");
             kept.push((appended.base_timestamp, appended.base_offset));
-            let got = poll(&log, From::Timestamp(appended.base_timestamp), 1, 1).await.unwrap();
+            let got = poll_one(&log, From::Timestamp(appended.base_timestamp)).await;
             let batches = got.batches();
             assert_eq!(batches[0].first_offset(), appended.base_offset);
             assert_eq!(batches[0].header().origin_timestamp, *claim, "given back as it came");
             let late = From::Timestamp(appended.base_timestamp + 1);
-            assert_eq!(poll(&log, late, 1, 1).await.unwrap().message_count, 0);
+            assert_eq!(poll_one(&log, late).await.message_count, 0);
         }
         let sealed = log.sealed_segments().await;
         assert!(sealed.len() >= 2);
@@ -381,6 +360,7 @@ fn write_segments_with_one_recent_batch(sim: &Sim) {
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
+const ONE_HOUR_EXPIRY: Retention = Retention { expiry: Some(HOUR), sealed_bytes: None };
 
 /// If timestamps go backwards within a segment, it expires by its newest batch, not by its last.
 /// Each retention pass scans at most one segment, and no segment is scanned twice.
@@ -388,7 +368,6 @@ const HOUR: Duration = Duration::from_secs(3_600);
 fn a_segment_expires_only_when_its_newest_batch_does() {
     let sim = Sim::new(8);
     write_segments_with_one_recent_batch(&sim);
-    let rule = Retention { expiry: Some(HOUR), ..Retention::default() };
     sim.run(async {
         let log = open_without_cache(&sim).await;
         let len = sim.disk().contents(log_file(0)).unwrap().len() as u64;
@@ -396,7 +375,7 @@ fn a_segment_expires_only_when_its_newest_batch_does() {
         assert!(sealed.len() == 4 && sealed.iter().all(|one| one.bytes == Some(len)), "{sealed:?}");
         let pass = async || {
             let before = sim.disk().count(IoOp::Read);
-            let segments = log.retain(rule).await.unwrap().segments;
+            let segments = log.retain(ONE_HOUR_EXPIRY).await.unwrap().segments;
             (segments, sim.disk().count(IoOp::Read) > before)
         };
         assert_eq!(pass().await, (0, true), "one batch of it is a minute old");
@@ -425,15 +404,14 @@ fn retention_treats_an_unreadable_batch_as_written_at_startup() {
             let unreadable = Fault::fail(errno::EIO).of(IoOp::Read).on(".log");
             sim.disk().inject(unreadable.over(at..at + 1).times(2));
         }
-        let rule = Retention { expiry: Some(HOUR), ..Retention::default() };
         sim.run(async {
             let log = open_without_cache(&sim).await;
             sim.clock().sleep(HOUR - MINUTE).await;
-            assert_eq!(log.retain(rule).await.unwrap().segments, 0, "{damaged}");
+            assert_eq!(log.retain(ONE_HOUR_EXPIRY).await.unwrap().segments, 0, "{damaged}");
             sim.clock().sleep(MINUTE).await;
             // Two segments are deleted: the one with the bad batch, and the next, which this
             // retention pass scans and finds expired.
-            assert_eq!(log.retain(rule).await.unwrap().segments, 2, "{damaged}");
+            assert_eq!(log.retain(ONE_HOUR_EXPIRY).await.unwrap().segments, 2, "{damaged}");
             log.close().await.unwrap();
         });
     }
@@ -443,17 +421,17 @@ fn retention_treats_an_unreadable_batch_as_written_at_startup() {
 fn retention_treats_a_deleted_file_as_written_at_startup() {
     let sim = Sim::new(9);
     write_segments_with_one_recent_batch(&sim);
-    let rule = Retention { expiry: Some(HOUR), ..Retention::default() };
     sim.run(async {
         let log = open_without_cache(&sim).await;
         log.sealed_segments().await;
         sim.disk().delete(log_file(0)).unwrap();
         for _ in 0..2 {
-            assert_eq!(log.retain(rule).await.unwrap().segments, 0);
+            assert_eq!(log.retain(ONE_HOUR_EXPIRY).await.unwrap().segments, 0);
         }
         sim.clock().sleep(HOUR).await;
         let is_recorded = sim.disk().exists(log_file(0).with_extension("damaged"));
-        assert_eq!((log.retain(rule).await.unwrap().segments > 0, is_recorded), (true, true));
+        assert!(log.retain(ONE_HOUR_EXPIRY).await.unwrap().segments > 0);
+        assert!(is_recorded);
     });
 }
 
@@ -463,14 +441,17 @@ fn an_imported_segment_with_a_damaged_end_expires_by_the_startup_and_not_by_its_
     write_segments_with_one_recent_batch(&sim);
     // Only the two hours old first batch remains.
     let len = sim.disk().contents(log_file(0)).unwrap().len() as u64;
-    let rule = Retention { expiry: Some(HOUR), ..Retention::default() };
     sim.run(async {
         let log = open_without_cache(&sim).await;
         sim.disk().truncate(log_file(0), len / 4).unwrap();
         for (pause, is_expired) in [(Duration::ZERO, false), (HOUR / 2, false), (HOUR / 2, true)] {
             sim.clock().sleep(pause).await;
             append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
-            assert_eq!(log.retain(rule).await.unwrap().segments > 0, is_expired, "{pause:?}");
+            assert_eq!(
+                log.retain(ONE_HOUR_EXPIRY).await.unwrap().segments > 0,
+                is_expired,
+                "{pause:?}"
+            );
         }
     });
 }

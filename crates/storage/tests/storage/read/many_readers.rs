@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use super::open_uncached_logs;
 use crate::common::*;
 
 /// Each reader consumes its own range of `messages` messages of 1,000 bytes, `per_poll` at a time,
@@ -17,25 +18,15 @@ fn check_read_amplification(
 ) {
     let sim = Sim::new(readers + per_batch);
     sim.run(async {
-        let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+        let shared = default_shared(&sim);
         let bytes = batch(1, &vec![1000; per_batch as usize]);
-        let mut logs = Vec::new();
         let config = if partitions > 64 {
             LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() }
         } else {
             LogConfig::default()
         };
-        for number in 0..partitions {
-            let place = Location { dir: format!("/{number}").into(), ..default_location() };
-            let open =
-                async || Log::open(shared.clone(), place.clone(), config.clone()).await.unwrap().0;
-            let log = open().await;
-            for _ in 0..readers / partitions * messages / per_batch {
-                append(&log, &bytes, Ack::Appended);
-            }
-            log.close().await.unwrap();
-            logs.push(open().await);
-        }
+        let batches = readers / partitions * messages / per_batch;
+        let logs = open_uncached_logs(&shared, partitions, &config, &bytes, batches).await;
         let finished = Rc::new(Cell::new(0));
         let reads_before = sim.disk().count(IoOp::Read);
         for reader in 0..readers {
@@ -48,11 +39,8 @@ fn check_read_amplification(
                 let mut next = first;
                 while next < first + messages {
                     clock.sleep(Duration::from_micros(rng.below(2_000))).await;
-                    next = log
-                        .poll(query(From::Offset(next), per_poll, 8 << 20))
-                        .await
-                        .unwrap()
-                        .next_offset;
+                    let polled = log.poll(query(From::Offset(next), per_poll, 8 << 20)).await;
+                    next = polled.unwrap().next_offset;
                 }
                 finished.update(|count| count + 1);
             });

@@ -7,13 +7,14 @@ use std::rc::Rc;
 
 use crate::common::*;
 
-type AcknowledgedBatches = Rc<RefCell<Vec<(u64, u64, Rc<[u8]>)>>>;
+/// The acknowledged batches, in the order of their offsets.
+type AcknowledgedBatches = Rc<RefCell<LogModel>>;
 
 /// Runs one reader, which polls at random until `stop` is set and compares each result with the
 /// appended batches.
 async fn run_random_reader(
     log: Log,
-    platform: corelog_io::sim::SimPlatform,
+    platform: SimPlatform,
     mut rng: Rng,
     acknowledged: AcknowledgedBatches,
     stop: Rc<Cell<bool>>,
@@ -22,14 +23,14 @@ async fn run_random_reader(
     let mut next = 0;
     while !stop.get() {
         let end = log.readable_end();
-        let known = acknowledged.borrow().clone();
+        let known = acknowledged.borrow().batches.clone();
         let from = match rng.below(8) {
             // Continue where the last poll ended, which triggers read-ahead.
             5.. => From::Offset(next),
             0 => From::First,
             1 => From::Last(rng.below(20) as u32),
             2 if !known.is_empty() => {
-                let (_, time, _) = known[rng.index(known.len())];
+                let time = known[rng.index(known.len())].1.base_timestamp;
                 From::Timestamp(time - rng.below(2))
             }
             _ => From::Offset(rng.below(end + 2)),
@@ -37,18 +38,16 @@ async fn run_random_reader(
         let got = poll(&log, from, 1 + rng.below(40) as u32, rng.below(200_000) as usize).await;
         let got = got.unwrap_or_else(|error| panic!("seed {seed}: {from:?}: {error}"));
         next = if got.message_count > 0 { got.next_offset } else { rng.below(end + 1) };
-        let now = acknowledged.borrow().clone();
+        let now = acknowledged.borrow().batches.clone();
         for batch in got.batches() {
             let header = *batch.header();
             // Batches that are not acknowledged yet are not in the list, and cannot be compared.
-            let known = now.binary_search_by_key(&header.base_offset, |(base, _, _)| *base);
-            if let Ok((_, time, bytes)) = known.map(|at| &now[at]) {
-                assert_eq!(header.base_timestamp, *time, "seed {seed}");
+            let known = now.binary_search_by_key(&header.base_offset, |(_, it)| it.base_offset);
+            if let Ok((bytes, appended)) = known.map(|at| &now[at]) {
+                assert_eq!(header.base_timestamp, appended.base_timestamp, "seed {seed}");
                 let frames = &batch.bytes()[256..];
-                assert!(
-                    bytes.windows(frames.len()).any(|w| w == frames),
-                    "seed {seed}: other bytes"
-                );
+                let is_part = bytes[256..].windows(frames.len()).any(|it| it == frames);
+                assert!(is_part, "seed {seed}: other bytes");
             }
         }
         match from {
@@ -57,8 +56,8 @@ async fn run_random_reader(
                 assert_eq!(got.batches()[0].first_offset(), offset, "seed {seed}");
             }
             From::Timestamp(time) => {
-                let first = known.iter().find(|(_, t, _)| *t >= time).map(|(base, _, _)| *base);
-                if let Some(base) = first.filter(|base| *base < end) {
+                let first = known.iter().find(|(_, it)| it.base_timestamp >= time);
+                if let Some(base) = first.map(|(_, it)| it.base_offset).filter(|base| *base < end) {
                     assert!(
                         got.message_count > 0,
                         "seed {seed}: none at {time}, offset {base}; end {end}, now {}, next {}",
@@ -103,22 +102,21 @@ fn run_random_workload(seed: u64) {
         sim.disk().buffers().set_limit([12 << 10, 96 << 10, 1 << 20][rng.index(3)]);
     }
     sim.run(async {
-        let (log, _) = open_with_limits(sim.platform(), config, limits).await.unwrap();
+        let log = open_limited(sim.platform(), config, limits).await;
         let acknowledged: AcknowledgedBatches = Rc::default();
         let stop = Rc::new(Cell::new(false));
-        let done = Rc::new(Cell::new(0));
-        for _ in 0..3 {
-            let log = log.clone();
+        let readers = [(); 3].map(|()| {
             let platform = sim.platform().clone();
-            let acknowledged = Rc::clone(&acknowledged);
-            let stop = Rc::clone(&stop);
-            let done = Rc::clone(&done);
-            let rng = rng.fork();
-            sim.platform().spawn().spawn(async move {
-                run_random_reader(log, platform, rng, acknowledged, stop, seed).await;
-                done.set(done.get() + 1);
-            });
-        }
+            let reader = run_random_reader(
+                log.clone(),
+                platform,
+                rng.fork(),
+                acknowledged.clone(),
+                stop.clone(),
+                seed,
+            );
+            spawn_task(&sim, reader)
+        });
         let mut waiting = Vec::new();
         for _ in 0..rng.between(10, 80) {
             let max = if rng.chance(1, 10) { 700_000 } else { 40_000 };
@@ -133,22 +131,19 @@ fn run_random_workload(seed: u64) {
             }
             waiting.retain(|(bytes, reply)| {
                 let Some(appended) = reply.ok() else { return true };
-                let entry = (appended.base_offset, appended.base_timestamp, bytes[256..].into());
-                let mut acknowledged = acknowledged.borrow_mut();
-                let at = acknowledged.partition_point(|(base, _, _)| *base < entry.0);
-                acknowledged.insert(at, entry);
+                let batches = &mut acknowledged.borrow_mut().batches;
+                let at = batches.partition_point(|(_, it)| it.base_offset < appended.base_offset);
+                batches.insert(at, (bytes.clone(), appended));
                 false
             });
         }
         log.flush(Ack::Durable).await.unwrap();
         stop.set(true);
-        for _ in 0..10_000 {
-            if done.get() == 3 {
-                break;
-            }
+        let is_done = || readers.iter().all(|reader| reader.borrow().is_some());
+        for _ in (0..10_000).take_while(|_| !is_done()) {
             sim.clock().sleep(Duration::from_millis(1)).await;
         }
-        assert_eq!(done.get(), 3, "seed {seed}: a reader panicked or waits for ever");
+        assert!(is_done(), "seed {seed}: a reader panicked or waits for ever");
         log.close().await.unwrap();
     });
 }

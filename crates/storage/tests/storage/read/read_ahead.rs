@@ -3,13 +3,13 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
-use std::rc::Rc;
-use std::task::Poll;
 
 use crate::common::*;
+use futures_util::future::poll_immediate;
 
 const PAYLOAD_LEN: usize = 20_000;
 const BATCH_COUNT: u64 = 300;
+const FILE_LEN: u64 = BATCH_COUNT * (PAYLOAD_LEN as u64 + 304);
 
 /// Returns limits with read windows of 128 KiB and a read-ahead budget of `ahead` bytes.
 fn read_ahead_limits(ahead: usize) -> SharedLimits {
@@ -25,18 +25,14 @@ fn read_ahead_limits(ahead: usize) -> SharedLimits {
 /// ms.
 fn write_6_mb_log(sim: &Sim) -> LogModel {
     let batches = vec![PAYLOAD_LEN; BATCH_COUNT as usize];
-    let model = sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &batches));
+    let model = write_closed_log(sim, LogConfig::default(), &batches);
     sim.disk().set_delay_us(1_000..=1_000);
     model
 }
 
-async fn open_log_and_shard_state(
-    sim: &Sim,
-    limits: SharedLimits,
-) -> (Log, Shared<corelog_io::sim::SimPlatform>) {
+async fn open_log_and_shard_state(sim: &Sim, limits: SharedLimits) -> (Log, Shared<SimPlatform>) {
     let shared = Shared::new(sim.platform().clone(), limits);
-    let opened = Log::open(shared.clone(), default_location(), LogConfig::default()).await;
-    (opened.unwrap().0, shared)
+    (open_at(&shared, default_location(), LogConfig::default()).await, shared)
 }
 
 /// Reads `from..to` in polls of 100,000 bytes and compares every batch.
@@ -50,10 +46,7 @@ async fn read_and_compare(
     while next < to {
         let got = poll(log, From::Offset(next), u32::MAX, 100_000).await;
         let got = got.map_err(|error| (next, error))?;
-        for served in got.batches() {
-            let (bytes, appended) = &model.batches[served.first_offset() as usize];
-            assert_same_batch(&served, bytes, *appended);
-        }
+        model.assert_contains(&got);
         assert!(got.next_offset > next, "a poll below the end serves something");
         next = got.next_offset;
     }
@@ -82,9 +75,8 @@ fn read_ahead_halves_the_time_of_a_sequential_scan() {
     let (ahead, ahead_bytes) = time_and_bytes(1 << 20);
     assert!(ahead * 2 < serial, "{ahead} us with reads ahead, {serial} us without");
     // Consecutive read windows overlap by one block. Apart from that, nothing is read twice.
-    let file = BATCH_COUNT * (PAYLOAD_LEN as u64 + 304);
     for bytes in [serial_bytes, ahead_bytes] {
-        assert!((file..file + file / 15).contains(&bytes), "{bytes} bytes of {file}");
+        assert!((FILE_LEN..FILE_LEN + FILE_LEN / 15).contains(&bytes), "{bytes} bytes");
     }
 }
 
@@ -96,19 +88,16 @@ fn random_polls_cause_no_read_ahead_and_a_short_scan_causes_little() {
         let (log, shared) = open_log_and_shard_state(&sim, read_ahead_limits(1 << 20)).await;
         // Poll single batches that are far apart.
         for offset in [10, 200, 90, 280] {
-            assert_eq!(poll(&log, From::Offset(offset), 1, 1).await.unwrap().message_count, 1);
+            assert_eq!(poll_one(&log, From::Offset(offset)).await.message_count, 1);
         }
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert!(bytes_read_since(&log, 0) <= 4 * (128 << 10), "{}", bytes_read_since(&log, 0));
         let before = log.stats().disk_read_bytes;
-        poll(&log, From::Offset(120), 1, 1).await.unwrap();
-        poll(&log, From::Offset(121), 1, 1).await.unwrap();
+        poll_one(&log, From::Offset(120)).await;
+        poll_one(&log, From::Offset(121)).await;
         sim.clock().sleep(Duration::from_secs(1)).await;
-        assert!(
-            bytes_read_since(&log, before) <= 2 * (128 << 10),
-            "{}",
-            bytes_read_since(&log, before)
-        );
+        let read = bytes_read_since(&log, before);
+        assert!(read <= 2 * (128 << 10), "{read}");
         assert!(shared.cached_bytes() <= 4 << 20);
     });
 }
@@ -130,9 +119,8 @@ fn ten_readers_that_follow_each_other_read_the_file_once() {
                 assert!(shared.cached_bytes() <= 4 << 20, "{}", shared.cached_bytes());
             }
         }
-        let file = BATCH_COUNT * (PAYLOAD_LEN as u64 + 304);
         let bytes = log.stats().disk_read_bytes;
-        assert!((file..file + file / 15).contains(&bytes), "{bytes} bytes of {file}");
+        assert!((FILE_LEN..FILE_LEN + FILE_LEN / 15).contains(&bytes), "{bytes} bytes");
     });
 }
 
@@ -143,7 +131,7 @@ fn a_scan_that_has_read_more_than_the_cache_size_evicts_no_other_readers_data() 
     sim.run(async {
         let limits = SharedLimits { cache_bytes: 1 << 20, ..read_ahead_limits(256 << 10) };
         let (log, _) = open_log_and_shard_state(&sim, limits).await;
-        let other = async || poll(&log, From::Offset(0), 1, 1).await.unwrap();
+        let other = async || poll_one(&log, From::Offset(0)).await;
         let mut next = 0;
         while next < 100 {
             next = poll(&log, From::Offset(next), u32::MAX, 100_000).await.unwrap().next_offset;
@@ -151,8 +139,7 @@ fn a_scan_that_has_read_more_than_the_cache_size_evicts_no_other_readers_data() 
         other().await;
         read_and_compare(&log, &model, next, BATCH_COUNT).await.unwrap();
         let bytes = log.stats().disk_read_bytes;
-        let file = BATCH_COUNT * (PAYLOAD_LEN as u64 + 304);
-        assert!(bytes < file + file / 10, "nothing went too early: {bytes} bytes of {file}");
+        assert!(bytes < FILE_LEN + FILE_LEN / 10, "nothing went too early: {bytes} bytes");
         other().await;
         assert_eq!(bytes_read_since(&log, bytes), 0);
     });
@@ -167,12 +154,11 @@ fn a_long_scan_keeps_its_data_cached_for_a_lagging_reader() {
         let (log, _) = open_log_and_shard_state(&sim, limits).await;
         for leader in 0..BATCH_COUNT {
             for offset in [Some(leader), leader.checked_sub(20)].into_iter().flatten() {
-                poll(&log, From::Offset(offset), 1, 1).await.unwrap();
+                poll_one(&log, From::Offset(offset)).await;
             }
         }
         let bytes = log.stats().disk_read_bytes;
-        let file = BATCH_COUNT * (PAYLOAD_LEN as u64 + 304);
-        assert!(bytes < file + file / 10, "{bytes} bytes of {file}");
+        assert!(bytes < FILE_LEN + FILE_LEN / 10, "{bytes} bytes");
     });
 }
 
@@ -182,22 +168,15 @@ fn concurrent_polls_share_one_read() {
     write_6_mb_log(&sim);
     sim.run(async {
         let (log, _) = open_log_and_shard_state(&sim, read_ahead_limits(0)).await;
-        poll(&log, From::Offset(200), 1, 1).await.unwrap();
+        poll_one(&log, From::Offset(200)).await;
         let one = log.stats().disk_read_bytes;
         let reads = sim.disk().count(IoOp::Read);
-        let polls: Vec<_> = (0..10)
-            .map(|_| {
-                let log = log.clone();
-                let done = Rc::new(std::cell::Cell::new(0));
-                let seen = Rc::clone(&done);
-                sim.platform().spawn().spawn(async move {
-                    done.set(poll(&log, From::Offset(20), 1, 1).await.unwrap().message_count);
-                });
-                seen
-            })
-            .collect();
+        let polls = [(); 10].map(|()| {
+            let log = log.clone();
+            spawn_task(&sim, async move { poll_one(&log, From::Offset(20)).await.message_count })
+        });
         sim.clock().sleep(Duration::from_secs(1)).await;
-        assert!(polls.iter().all(|messages| messages.get() == 1));
+        assert_eq!(polls.map(|messages| messages.take()), [Some(1); 10]);
         assert_eq!(sim.disk().count(IoOp::Read) - reads, 1);
         assert!(bytes_read_since(&log, one) <= 128 << 10);
     });
@@ -217,7 +196,7 @@ fn a_read_ahead_error_reaches_only_a_poll_that_needs_the_data() {
         sim.clock().sleep(Duration::from_millis(50)).await;
         // Now all reads fail. The data already read ahead is served, and then a poll returns the
         // error.
-        let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log").for_ever());
+        let fault = fail_all(&sim, errno::EIO, IoOp::Read, ".log");
         let (at, error) = read_and_compare(&log, &model, 150, BATCH_COUNT).await.unwrap_err();
         assert!(at > 155 && at < BATCH_COUNT, "{at}");
         let PollError::Unreadable { error, .. } = error else { panic!("{error}") };
@@ -264,8 +243,7 @@ fn closing_or_dropping_a_partition_frees_its_cached_data_despite_pending_reads()
             read_and_compare(&log, &model, 0, 40).await.unwrap();
             sim.disk().inject(Fault::stall().of(IoOp::Read).on(".log").for_ever());
             let mut pending_poll = Box::pin(poll(&log, From::Offset(250), 1, 1));
-            let begun = poll_fn(|cx| Poll::Ready(pending_poll.as_mut().poll(cx).is_pending()));
-            assert!(begun.await);
+            assert!(poll_immediate(&mut pending_poll).await.is_none());
             sim.clock().sleep(Duration::from_millis(10)).await;
             assert!(shared.cached_bytes() > 0);
             if drop_only {
@@ -275,11 +253,8 @@ fn closing_or_dropping_a_partition_frees_its_cached_data_despite_pending_reads()
                 log.close().await.unwrap();
                 assert_eq!(shared.cached_bytes(), 0);
                 sim.disk().lift_all();
-                assert_eq!(
-                    pending_poll.await.unwrap().message_count,
-                    1,
-                    "it ends well, with its own window"
-                );
+                let got = pending_poll.await.unwrap();
+                assert_eq!(got.message_count, 1, "it ends well, with its own window");
             }
             sim.disk().lift_all();
             sim.clock().sleep(Duration::from_secs(5)).await;
@@ -294,9 +269,8 @@ fn a_poll_over_its_buffer_budget_returns_early_instead_of_waiting() {
     let sim = Sim::new(7);
     let model = write_6_mb_log(&sim);
     sim.run(async {
-        let (log, _) =
-            open_log_and_shard_state(&sim, SharedLimits { held_bytes: 0, ..read_ahead_limits(0) })
-                .await;
+        let limits = SharedLimits { held_bytes: 0, ..read_ahead_limits(0) };
+        let (log, _) = open_log_and_shard_state(&sim, limits).await;
         let got = poll(&log, From::First, u32::MAX, 1 << 20).await.unwrap();
         assert!((1..10).contains(&got.message_count), "{}: one window's", got.message_count);
         read_and_compare(&log, &model, 0, BATCH_COUNT).await.unwrap();
@@ -310,30 +284,24 @@ fn a_poll_over_its_buffer_budget_returns_early_instead_of_waiting() {
 #[test]
 fn cached_indexes_are_bounded_per_shard_and_trimming_frees_cached_data() {
     let sim = Sim::new(8);
-    let other = Location {
-        dir: default_location().dir.with_file_name("8"),
-        partition_id: 8,
-        ..default_location()
-    };
+    let other = Location { partition_id: 8, ..partition_location(8) };
     sim.run(async {
         let limits = SharedLimits { loaded_indexes: 3, ..read_ahead_limits(256 << 10) };
         let shared = Shared::new(sim.platform().clone(), limits);
         let mut logs = Vec::new();
         for place in [default_location(), other] {
-            let log = Log::open(shared.clone(), place, small_segment_config()).await.unwrap().0;
-            for tag in 0..60 {
-                append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
-            }
+            let log = open_at(&shared, place, small_segment_config()).await;
+            append_batches(&log, 0..60, &[60_000], Ack::Durable).await;
             assert!(log.stats().segments > 3);
             logs.push(log);
         }
         for log in &logs {
             for offset in 0..60 {
-                assert_eq!(poll(log, From::Offset(offset), 1, 1).await.unwrap().message_count, 1);
+                assert_eq!(poll_one(log, From::Offset(offset)).await.message_count, 1);
             }
         }
         assert_eq!(shared.loaded_indexes(), 3);
-        poll(&logs[0], From::First, 1, 1).await.unwrap();
+        poll_one(&logs[0], From::First).await;
         logs[1].close().await.unwrap();
         assert_eq!(shared.loaded_indexes(), 1, "the other one's is left");
         let before = shared.cached_bytes();
@@ -347,8 +315,7 @@ fn cached_indexes_are_bounded_per_shard_and_trimming_frees_cached_data() {
 #[test]
 fn a_timestamp_lookup_reports_only_damage_on_its_search_path() {
     let sim = Sim::new(9);
-    let model =
-        sim.run(append_batches_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
+    let model = write_closed_log(&sim, small_segment_config(), &[60_000; 80]);
     let segments = segment_offsets(&sim);
     assert!(segments.len() >= 5);
     // Damage the first batch of every segment except the first and the last.
@@ -383,24 +350,16 @@ fn a_sequential_reader_sees_every_batch_during_appends_and_rolls() {
         sim.run(async {
             let mut rng = Rng::new(seed);
             let limits = SharedLimits { cache_bytes: 64 << 10, ..read_ahead_limits(128 << 10) };
-            let (log, _) =
-                open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
+            let log = open_limited(sim.platform(), small_segment_config(), limits).await;
             let mut model = LogModel::default();
             let mut next = 0;
             for _ in 0..200 {
-                let bytes = random_batch(&mut rng, 30_000);
-                let appended = append_and_flush(&log, &bytes, Ack::Written).await;
-                model.push(bytes, appended);
+                model.append(&log, random_batch(&mut rng, 30_000), Ack::Written).await;
                 // The reader mostly lags behind the batches that are still in memory.
                 while model.end_offset() - next > rng.below(200) {
                     let max = rng.between(1, 200_000) as usize;
                     let got = poll(&log, From::Offset(next), u32::MAX, max).await.unwrap();
-                    for served in got.batches() {
-                        let first = served.first_offset();
-                        let at = model.batches.partition_point(|(_, a)| a.base_offset < first);
-                        let (bytes, appended) = &model.batches[at];
-                        assert_same_batch(&served, bytes, *appended);
-                    }
+                    model.assert_contains(&got);
                     assert!(got.next_offset > next);
                     next = got.next_offset;
                 }
@@ -416,13 +375,13 @@ fn reading_a_batch_larger_than_the_cache_empties_the_cache() {
     let sim = Sim::new(10);
     let mut sizes = vec![PAYLOAD_LEN; 60];
     sizes.push(5 << 20);
-    let model = sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &sizes));
+    let model = write_closed_log(&sim, LogConfig::default(), &sizes);
     sim.run(async {
         let (log, shared) = open_log_and_shard_state(&sim, read_ahead_limits(1 << 20)).await;
         read_and_compare(&log, &model, 0, 40).await.unwrap();
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert!(shared.cached_bytes() > 1 << 20, "read-ahead data is cached");
-        let got = poll(&log, From::Offset(60), 1, 1).await.unwrap();
+        let got = poll_one(&log, From::Offset(60)).await;
         assert_same_batch(&got.batches()[0], &model.batches[60].0, model.batches[60].1);
         assert_eq!(shared.cached_bytes(), 0, "it may need all the memory that reads have");
         read_and_compare(&log, &model, 40, 61).await.unwrap();
@@ -438,16 +397,15 @@ fn a_failed_large_read_is_retried_for_only_the_requested_batch() {
         // The first read covers a whole 128 KiB window and fails. The retry covers only the batch
         // and succeeds.
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log"));
-        let got = poll(&log, From::Offset(100), 1, 1).await.unwrap();
+        let got = poll_one(&log, From::Offset(100)).await;
         assert_same_batch(&got.batches()[0], &model.batches[100].0, model.batches[100].1);
         assert_eq!(sim.disk().hits(fault), 1);
         // If the retry fails too, the poll returns the error.
-        let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(".log");
-        let fault = sim.disk().inject(fault.for_ever());
+        let fault = fail_all(&sim, errno::EIO, IoOp::Read, ".log");
         let error = poll(&log, From::Offset(200), 1, 1).await.unwrap_err();
         assert!(matches!(error, PollError::Unreadable { .. }), "{error}");
         sim.disk().lift(fault);
-        poll(&log, From::Offset(200), 1, 1).await.unwrap();
+        poll_one(&log, From::Offset(200)).await;
     });
 }
 
@@ -462,9 +420,7 @@ fn a_cached_file_range_is_not_used_for_data_written_after_it_was_read() {
         // filled.
         for round in 0..10 {
             for tag in 0..20 {
-                let bytes = batch(round * 100 + tag, &[PAYLOAD_LEN]);
-                let appended = append_and_flush(&log, &bytes, Ack::Written).await;
-                model.push(bytes, appended);
+                model.append(&log, batch(round * 100 + tag, &[PAYLOAD_LEN]), Ack::Written).await;
             }
             for back in [15, 25, 40] {
                 let from = model.end_offset().saturating_sub(back);
@@ -481,8 +437,7 @@ fn a_cached_file_range_is_not_used_for_data_written_after_it_was_read() {
 #[test]
 fn a_large_poll_of_cached_data_yields_to_other_tasks() {
     let sim = Sim::new(13);
-    let model =
-        sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[50; 4_000]));
+    let model = write_closed_log(&sim, LogConfig::default(), &[50; 4_000]);
     sim.run(async {
         let (log, _) = open_log_and_shard_state(&sim, SharedLimits::default()).await;
         read_and_compare(&log, &model, 0, 4_000).await.unwrap();

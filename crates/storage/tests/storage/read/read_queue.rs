@@ -5,24 +5,16 @@ use std::rc::Rc;
 
 use crate::common::*;
 
-/// Opens `count` logs in `/0/`, `/1/` and so on. Each has `batches` batches of 100 KB, none of them
-/// cached.
+/// Opens `count` logs with `batches` batches of 100 KB each, none of them cached.
 async fn create_uncached_logs(
     sim: &Sim,
     count: u64,
     batches: u64,
 ) -> (Shared<SimPlatform>, Vec<Log>) {
-    let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+    let shared = default_shared(sim);
     let bytes = batch(1, &[1000; 100]);
-    let mut logs = Vec::new();
-    for number in 0..count {
-        let place = Location { dir: format!("/{number}").into(), ..default_location() };
-        let open = async || Log::open(shared.clone(), place.clone(), LogConfig::default()).await;
-        let log = open().await.unwrap().0;
-        (0..batches).for_each(|_| _ = append(&log, &bytes, Ack::Appended));
-        log.close().await.unwrap();
-        logs.push(open().await.unwrap().0);
-    }
+    let logs =
+        super::open_uncached_logs(&shared, count, &LogConfig::default(), &bytes, batches).await;
     (shared, logs)
 }
 
@@ -83,19 +75,16 @@ fn reads_that_hang_do_not_block_other_partitions() {
         let hang = Fault::stall().of(IoOp::Read).on("/0/00000000000000000000.log").for_ever();
         let hang = sim.disk().inject(hang);
         let log = logs[0].clone();
-        let stuck = Rc::new(Cell::new(true));
-        let done = Rc::clone(&stuck);
-        sim.platform().spawn().spawn(async move {
-            log.poll(query(From::First, u32::MAX, 8 << 20)).await.unwrap();
-            done.set(false);
+        let stuck = spawn_task(&sim, async move {
+            log.poll(query(From::First, u32::MAX, 8 << 20)).await.is_ok()
         });
         sim.clock().sleep(Duration::from_millis(10)).await;
         let finished = spawn_readers(&sim, &logs[1..]);
         sim.clock().sleep(Duration::from_secs(5)).await;
-        assert_eq!((finished.get(), stuck.get()), (1, true));
+        assert_eq!((finished.get(), stuck.take()), (1, None));
         sim.disk().lift(hang);
         sim.clock().sleep(Duration::from_secs(5)).await;
-        assert!(!stuck.get());
+        assert_eq!(stuck.take(), Some(true));
     });
 }
 

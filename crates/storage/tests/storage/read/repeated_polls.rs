@@ -1,24 +1,16 @@
 //! A poll's result depends only on its start position, not on earlier polls. This also holds at the
 //! end of the log, after reopening, and during segment rolls.
 
-use std::cell::Cell;
-use std::rc::Rc;
-
 use crate::common::*;
 
 #[test]
 fn repeated_polls_return_the_same_bytes_in_any_order() {
     for cache_bytes in [0, 1 << 20, 32 << 20] {
         let sim = Sim::new(1);
-        let model = sim.run(append_batches_and_close(
-            sim.platform(),
-            small_segment_config(),
-            &[9_000; 300],
-        ));
+        let model = write_closed_log(&sim, small_segment_config(), &[9_000; 300]);
         sim.run(async {
             let limits = SharedLimits { cache_bytes, ..SharedLimits::default() };
-            let opened = open_with_limits(sim.platform(), small_segment_config(), limits).await;
-            let (log, _) = opened.unwrap();
+            let log = open_limited(sim.platform(), small_segment_config(), limits).await;
             // The pairs of offsets are in the same segment or in different ones, ascending or
             // descending, and adjacent or far apart.
             for (a, b) in [(5, 6), (6, 5), (5, 200), (200, 5), (0, 299), (299, 0), (110, 112)] {
@@ -55,11 +47,7 @@ fn a_reader_gets_every_offset_exactly_once_after_reopening() {
                 let sim = Sim::new(round as u64);
                 let mut model = match killed {
                     true => append_batches_and_kill(&sim, small_segment_config(), &[length]),
-                    false => sim.run(append_batches_and_close(
-                        sim.platform(),
-                        small_segment_config(),
-                        &[length],
-                    )),
+                    false => write_closed_log(&sim, small_segment_config(), &[length]),
                 };
                 sim.run(async {
                     let config = LogConfig {
@@ -89,12 +77,10 @@ fn a_reader_gets_every_offset_exactly_once_after_reopening() {
                         next += u64::from(got.message_count);
                         assert_eq!(got.next_offset, next, "and none comes twice");
                     }
-                    assert!(
-                        killed || is_concurrent || log.watermarks().written() == 1,
-                        "in memory only"
-                    );
+                    let is_unwritten = log.watermarks().written() == 1;
+                    assert!(killed || is_concurrent || is_unwritten, "in memory only");
                     let first = model.batches.remove(0);
-                    let got = poll(&log, From::First, 1, 1).await.unwrap();
+                    let got = poll_one(&log, From::First).await;
                     assert_same_batch(&got.batches()[0], &first.0, first.1);
                 });
             }
@@ -108,28 +94,21 @@ fn a_reader_gets_every_offset_exactly_once_after_reopening() {
 fn polls_find_the_end_of_the_log_during_segment_rolls() {
     let sim = Sim::new(3);
     sim.run(async {
-        let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
-        let opened = open_with_limits(sim.platform(), small_segment_config(), limits).await;
-        let (log, _) = opened.unwrap();
+        let log = open_uncached(sim.platform(), small_segment_config()).await;
         let first = append_and_flush(&log, &batch(0, &[1 << 20]), Ack::Appended).await;
         assert_eq!(first.base_offset, 0);
-        let running = Rc::new(Cell::new(true));
         let appending = log.clone();
-        let done = Rc::clone(&running);
-        sim.platform().spawn().spawn(async move {
-            for tag in 1..120 {
-                append_and_flush(&appending, &batch(tag, &[500_000, 500_000]), Ack::Written).await;
-            }
-            done.set(false);
+        let appended = spawn_task(&sim, async move {
+            append_batches(&appending, 1..120, &[500_000, 500_000], Ack::Written).await;
         });
         let mut rounds = 0;
         let mut rng = Rng::new(3);
-        while running.get() || rounds < 1_000 {
+        while appended.borrow().is_none() || rounds < 1_000 {
             let end = log.readable_end();
             let got = poll(&log, From::Last(1), 9, 1).await.unwrap();
             assert!(got.message_count > 0 && got.next_offset > end - 1, "{end}");
             let count = rng.between(1, 9) as u32;
-            let got = poll(&log, From::Last(count), 1, 1).await.unwrap();
+            let got = poll_one(&log, From::Last(count)).await;
             let at = got.next_offset - u64::from(got.message_count);
             assert!(at + u64::from(count) >= end || at == 0, "{count} before {end}: {at}");
             let end = log.readable_end();
@@ -165,10 +144,8 @@ fn a_failed_first_append_does_not_affect_later_appends() {
                 };
                 // The batch must be stored even though nobody waits for its reply.
                 drop(append(&log, &batch(2, &[50]), Ack::Durable));
-                let bytes = batch(3, &[60]);
-                let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
+                let appended = model.append(&log, batch(3, &[60]), Ack::Durable).await;
                 assert_eq!(appended.base_offset, 1, "after the append whose reply was dropped");
-                model.push(bytes, appended);
                 if !killed {
                     log.close().await.unwrap();
                 }

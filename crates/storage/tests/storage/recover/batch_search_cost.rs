@@ -2,13 +2,7 @@
 //! may make recovery take unbounded time.
 
 use crate::common::*;
-use corelog_format::{BatchBuilder, BatchHeader, Message};
-
-fn batch_with_payload(payload: &[u8]) -> Bytes {
-    let mut builder = BatchBuilder::new();
-    builder.push(Message::new(payload).id(1)).unwrap();
-    builder.finish().unwrap().into()
-}
+use corelog_format::Message;
 
 #[test]
 fn fake_headers_in_a_payload_do_not_make_the_search_after_damage_quadratic() {
@@ -17,22 +11,14 @@ fn fake_headers_in_a_payload_do_not_make_the_search_after_damage_quadratic() {
     const PAYLOAD_BYTES: usize = 2 << 20;
     let mut payload = vec![0; PAYLOAD_BYTES];
     for at in (0..PAYLOAD_BYTES - (64 << 10)).step_by(256) {
-        let header = BatchHeader {
-            partition_id: u64::from(PARTITION_ID),
-            base_offset: 1,
-            base_timestamp: 1,
-            origin_timestamp: 1,
-            batch_length: (PAYLOAD_BYTES - at) as u64 - 4096,
-            batch_checksum: 1,
-            message_count: 1,
-        };
+        let header = forged_header(1, (PAYLOAD_BYTES - at) as u64 - 4096);
         payload[at..at + 256].copy_from_slice(&header.encode());
     }
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         append_and_flush(&log, &batch(1, &[10]), Ack::Written).await;
-        append_and_flush(&log, &batch_with_payload(&payload), Ack::Written).await;
+        append_and_flush(&log, &batch_of(Message::new(&payload).id(1)), Ack::Written).await;
         log.close().await.unwrap();
     });
     let at = 256 + 48 + 10;
@@ -54,9 +40,7 @@ fn fake_headers_in_a_payload_do_not_make_the_search_after_damage_quadratic() {
 fn a_batch_whose_header_starts_with_zeros_is_found_after_any_number_of_zeros() {
     // The search skips zeros in large steps. With partition 0, offset 0 and timestamp 0, the first
     // 32 bytes of the header are zeros too.
-    let mut builder = BatchBuilder::new();
-    builder.push(Message::new(b"").origin_timestamp(0)).unwrap();
-    let stored = stamp_batch_header(&builder.finish().unwrap(), 0, 0, 0);
+    let stored = stamp_batch_header(&batch_of(Message::new(b"").origin_timestamp(0)), 0, 0, 0);
     assert_eq!(stored[..32], [0; 32]);
     for gap in (0..600).chain([4095, 4096, 70_000]) {
         let file = [&[1][..], &vec![0; gap], &stored].concat();
@@ -64,7 +48,7 @@ fn a_batch_whose_header_starts_with_zeros_is_found_after_any_number_of_zeros() {
         sim.disk().put(log_file(0), &file).unwrap();
         sim.run(async {
             let place = Location { partition_id: 0, ..default_location() };
-            let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+            let shared = default_shared(&sim);
             let (log, report) = Log::open(shared, place, LogConfig::default()).await.unwrap();
             assert_eq!(report.damage.len(), 1, "gap {gap}");
             assert_eq!(log.watermarks().appended(), 1, "gap {gap}: after the valid batch");

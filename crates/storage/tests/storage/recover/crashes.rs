@@ -1,46 +1,24 @@
 //! Kills and power cuts at any moment. Acknowledged batches survive, and offsets and timestamps
 //! keep increasing.
 //!
-//! The test oracle relies only on the documented durability guarantees, not on the implementation.
+//! The check relies only on the documented durability guarantees, not on the implementation.
 //! It keeps a list of acknowledged batches, and checks that they are present, in order, gap-free
 //! and byte-identical.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-
 use crate::common::*;
-use corelog_format::BatchHeader;
 use corelog_testkit::sampled_or_all_seeds;
-
-/// The expected state of one partition across several runs.
-#[derive(Default)]
-struct DurabilityOracle {
-    /// The batches that must survive, by base offset: the producer's bytes and the append result.
-    required_batches_by_offset: BTreeMap<u64, (Bytes, Appended)>,
-    /// The highest timestamp of any acknowledged batch.
-    max_timestamp: u64,
-    /// Offsets below this had to survive the last crash, and must never be reused.
-    min_end_offset: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Crash {
-    Kill,
-    PowerCut,
-}
 
 /// Runs random appends, flushes and polls. Records every append and its reply in `sent`.
 async fn run_random_workload(
     platform: &SimPlatform,
     log: &Log,
     rng: &mut Rng,
-    sent: &RefCell<Vec<(Bytes, Ack, AppendReply)>>,
+    sent: &mut AppendHistory,
 ) {
     for _ in 0..rng.between(5, 80) {
         let bytes = random_batch(rng, 60_000);
         let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
-        let reply = append(log, &bytes, ack);
-        sent.borrow_mut().push((bytes, ack, reply));
+        sent.append(log, bytes, ack);
         match rng.below(12) {
             0 => log.flush(Ack::Durable).await.unwrap(),
             1 => log.flush(Ack::Written).await.unwrap(),
@@ -59,100 +37,6 @@ async fn run_random_workload(
     }
 }
 
-impl DurabilityOracle {
-    /// Checks a freshly opened log: it must hold every batch that has to survive, and no batch that
-    /// was never appended.
-    async fn check_recovered_log(
-        &mut self,
-        log: &Log,
-        sent: &[(Bytes, Ack, AppendReply)],
-        seed: u64,
-    ) {
-        let marks = log.watermarks();
-        assert!(
-            marks.appended() >= self.min_end_offset,
-            "seed {seed}: offsets below the end are used"
-        );
-        let mut next = 0;
-        let mut found = BTreeMap::new();
-        while next < marks.appended() {
-            let got = poll(log, From::Offset(next), u32::MAX, 1 << 20).await;
-            let got = got.unwrap_or_else(|error| panic!("seed {seed}: poll at {next}: {error}"));
-            assert!(
-                got.message_count > 0,
-                "seed {seed}: nothing at {next} of {}",
-                marks.appended()
-            );
-            for batch in got.batches() {
-                let header = *batch.header();
-                assert_eq!(header.base_offset, next, "seed {seed}: dense");
-                next = header.end_offset().unwrap();
-                found.insert(header.base_offset, (header, batch.bytes()[256..].to_vec()));
-            }
-        }
-        let mut time = 0;
-        for (header, _) in found.values() {
-            assert!(header.base_timestamp > time, "seed {seed}: time goes back");
-            time = header.base_timestamp;
-        }
-        for (offset, (bytes, appended)) in &self.required_batches_by_offset {
-            let Some((header, frames)) = found.get(offset) else {
-                panic!("seed {seed}: acknowledged batch at {offset} is lost");
-            };
-            assert_eq!(header.base_timestamp, appended.base_timestamp, "seed {seed}");
-            assert_eq!(frames[..], bytes[256..], "seed {seed}: batch at {offset} differs");
-        }
-        self.assert_no_unknown_batches(&found, sent, seed);
-        // Recovery made these batches durable before serving them, so they must survive from now
-        // on.
-        for (offset, (header, frames)) in found {
-            let mut bytes = vec![0; 256];
-            bytes.extend_from_slice(&frames);
-            let BatchHeader { base_offset, base_timestamp, message_count, .. } = header;
-            let appended = Appended { base_offset, base_timestamp, message_count };
-            self.required_batches_by_offset.entry(offset).or_insert((bytes.into(), appended));
-        }
-        self.min_end_offset = marks.appended();
-    }
-
-    fn assert_no_unknown_batches(
-        &self,
-        found: &BTreeMap<u64, (BatchHeader, Vec<u8>)>,
-        sent: &[(Bytes, Ack, AppendReply)],
-        seed: u64,
-    ) {
-        for (offset, (_, frames)) in found {
-            let known = self.required_batches_by_offset.contains_key(offset)
-                || sent.iter().any(|(bytes, _, _)| bytes[256..] == frames[..]);
-            assert!(known, "seed {seed}: the batch at {offset} was never appended");
-        }
-    }
-
-    /// Records the acknowledged batches that must survive this kind of crash.
-    fn record_crash(
-        &mut self,
-        sent: &[(Bytes, Ack, AppendReply)],
-        crash: Crash,
-        enforce_fsync: bool,
-    ) {
-        for (bytes, ack, reply) in sent {
-            let Some(appended) = reply.ok() else { continue };
-            self.max_timestamp = self.max_timestamp.max(appended.base_timestamp);
-            let level = if enforce_fsync { Ack::Durable } else { *ack };
-            let survives = match crash {
-                Crash::Kill => level >= Ack::Written,
-                Crash::PowerCut => level == Ack::Durable,
-            };
-            if survives {
-                self.required_batches_by_offset
-                    .insert(appended.base_offset, (bytes.clone(), appended));
-                let end = appended.base_offset + u64::from(appended.message_count);
-                self.min_end_offset = self.min_end_offset.max(end);
-            }
-        }
-    }
-}
-
 fn run_crash_cycles(seed: u64, count: usize) {
     let sim = Sim::new(seed);
     let mut rng = Rng::new(seed ^ 0xC0FFEE);
@@ -167,15 +51,18 @@ fn run_crash_cycles(seed: u64, count: usize) {
         writes_in_flight: [1, 3, 8][rng.index(3)],
         ..SharedLimits::default()
     };
-    let mut oracle = DurabilityOracle::default();
+    // Recovery makes batches durable before it serves them, so all that it has served must survive.
+    let mut durable = LogModel::default();
+    let mut max_timestamp = 0;
     for cycle in 0..count {
-        let sent = RefCell::new(Vec::new());
+        let context = format!("seed {seed} run {cycle}");
+        let mut sent = AppendHistory::default();
         let steps = rng.between(1, 1_500);
         let mut inner = rng.fork();
         let body = async {
             let opened = open_with_limits(sim.platform(), config.clone(), limits.clone()).await;
-            let (log, _) = opened.unwrap_or_else(|e| panic!("seed {seed} run {cycle}: {e}"));
-            run_random_workload(sim.platform(), &log, &mut inner, &sent).await;
+            let (log, _) = opened.expect(&context);
+            run_random_workload(sim.platform(), &log, &mut inner, &mut sent).await;
             if inner.chance(1, 3) {
                 log.close().await.unwrap();
             } else {
@@ -188,29 +75,27 @@ fn run_crash_cycles(seed: u64, count: usize) {
         // Half of the crashes hit the startup or the first appends.
         let steps = if rng.chance(1, 2) { steps / 10 } else { steps };
         let _ = sim.run_until_halt(steps, body);
-        let crash = if rng.chance(1, 2) { Crash::Kill } else { Crash::PowerCut };
-        let sent = sent.into_inner();
-        oracle.record_crash(&sent, crash, config.enforce_fsync);
-        match crash {
-            Crash::Kill => sim.disk().process_kill(rng.next_u64()),
-            Crash::PowerCut => sim.disk().power_cut(rng.next_u64()),
-        }
+        let is_power_cut = !rng.chance(1, 2);
+        max_timestamp = max_timestamp.max(sent.max_timestamp());
+        crash(&sim, is_power_cut, rng.next_u64());
         sim.clock().step(rng.below(3_000_000) as i64 - 2_000_000);
         sim.run(async {
             let opened = open_with_limits(sim.platform(), config.clone(), limits.clone()).await;
-            let (log, report) = opened.unwrap_or_else(|e| panic!("seed {seed} run {cycle}: {e}"));
-            assert_eq!(report.damage, [], "seed {seed} run {cycle}: no damage was injected");
-            assert_no_tail_quarantined_as_altered(&sim, &format!("seed {seed} life {cycle}"));
-            oracle.check_recovered_log(&log, &sent, seed).await;
-            let bytes = batch(seed, &[10]);
-            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
-            assert!(
-                appended.base_offset >= oracle.min_end_offset,
-                "seed {seed}: an offset used again"
-            );
-            assert!(appended.base_timestamp > oracle.max_timestamp, "seed {seed}: time goes back");
-            oracle.required_batches_by_offset.insert(appended.base_offset, (bytes, appended));
-            oracle.min_end_offset = appended.base_offset + 1;
+            let (log, report) = opened.expect(&context);
+            assert_eq!(report.damage, [], "{context}: no damage was injected");
+            assert_no_tail_quarantined_as_altered(&sim, &context);
+            let least = surviving_level(is_power_cut, &config);
+            let recovered = sent.check_log_from(&log, durable.end_offset(), least, &context).await;
+            durable.batches.extend(recovered.batches);
+            let read = read_skipping_damage(&log, &context).await;
+            assert_eq!(read.offsets(), durable.base_offsets(), "{context}");
+            read.polls.iter().for_each(|got| durable.assert_contains(got));
+            let end = durable.end_offset();
+            let appended = durable.append(&log, batch(seed, &[10]), Ack::Durable).await;
+            assert_eq!(appended.base_offset, end, "{context}");
+            let is_ascending =
+                durable.batches.is_sorted_by(|a, b| a.1.base_timestamp < b.1.base_timestamp);
+            assert!(is_ascending && appended.base_timestamp > max_timestamp, "{context}");
             if seed.is_multiple_of(2) {
                 log.close().await.unwrap();
             }

@@ -97,9 +97,7 @@ fn repeated_torn_tails_leave_no_bytes_after_new_appends() {
         sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
             for tag in 0..2 {
-                let bytes = batch(100 * round + tag, &[30]);
-                let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
-                model.push(bytes, appended);
+                model.append(&log, batch(100 * round + tag, &[30]), Ack::Durable).await;
             }
             model.assert_matches(&log, &mut Rng::new(round)).await;
         });
@@ -113,39 +111,17 @@ fn repeated_torn_tails_leave_no_bytes_after_new_appends() {
 /// Polls the whole log, skipping damage. Returns the offsets of the served batches, and the segment
 /// and position of each damaged range.
 async fn readable_offsets_and_damage_locations(log: &Log) -> (Vec<u64>, Vec<(u64, u64)>) {
-    let mut next = 0;
-    let mut offsets = Vec::new();
-    let mut damages = Vec::new();
-    while next < log.watermarks().appended() {
-        match poll(log, From::Offset(next), u32::MAX, 1 << 20).await {
-            Ok(got) => {
-                offsets.extend(got.batches().iter().map(|b| b.header().base_offset));
-                assert!(got.next_offset > next);
-                next = got.next_offset;
-            }
-            Err(PollError::Corrupt { segment, position, resume_offset, .. }) => {
-                damages.push((segment, position));
-                match resume_offset {
-                    Some(offset) => {
-                        assert!(offset > next, "the resume offset advances");
-                        next = offset;
-                    }
-                    None => break,
-                }
-            }
-            Err(error) => panic!("{error}"),
-        }
-    }
-    (offsets, damages)
+    let read = read_skipping_damage(log, "").await;
+    (read.offsets(), read.damage.iter().map(|it| it.corrupt_at.unwrap()).collect())
 }
 
 #[test]
 fn damage_below_the_mark_is_reported_skippable_and_not_truncated() {
     let sizes = [500; 40];
-    for (victim, segment_config) in [(2, LogConfig::default()), (39, LogConfig::default())] {
+    for victim in [2, 39] {
         let sim = Sim::new(victim);
-        let config = LogConfig { index_step: 4096, ..segment_config };
-        let model = sim.run(append_batches_and_close(sim.platform(), config.clone(), &sizes));
+        let config = LogConfig { index_step: 4096, ..LogConfig::default() };
+        let model = write_closed_log(&sim, config.clone(), &sizes);
         let starts = batch_positions(&model);
         let before = sim.disk().contents(log_file(0)).unwrap();
         sim.disk().flip_bit(log_file(0), starts[victim as usize] + 300, 3).unwrap();
@@ -153,9 +129,7 @@ fn damage_below_the_mark_is_reported_skippable_and_not_truncated() {
             let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
             let end = log.watermarks().appended();
             assert_eq!(end, 40, "the offsets of what is damaged are not used again");
-            let bytes = batch(1000, &[10]);
-            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
-            assert_eq!(appended.base_offset, 40);
+            assert_eq!(append_one(&log, 1000, 10).await, 40);
             let (offsets, damages) = readable_offsets_and_damage_locations(&log).await;
             assert_eq!(damages, [(0, starts[victim as usize])]);
             assert!(!offsets.contains(&victim));
@@ -188,30 +162,27 @@ fn damage_below_the_mark_is_reported_skippable_and_not_truncated() {
 #[test]
 fn a_sealed_segment_that_is_damaged_or_missing_leaves_the_rest_readable() {
     let sim = Sim::new(8);
-    let model =
-        sim.run(append_batches_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
+    let model = write_closed_log(&sim, small_segment_config(), &[60_000; 80]);
     let sealed: Vec<u64> = segment_offsets(&sim);
     assert!(sealed.len() >= 4);
     sim.disk().flip_bit(log_file(sealed[1]), 5, 0).unwrap();
     sim.disk().delete(log_file(sealed[2])).unwrap();
     sim.run(async {
-        let (log, _) = try_open(sim.platform(), small_segment_config()).await.unwrap();
+        let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(log.watermarks().appended(), model.end_offset());
         let (offsets, damages) = readable_offsets_and_damage_locations(&log).await;
         assert_eq!(damages[0], (sealed[1], 0));
         assert!(offsets.contains(&0) && offsets.contains(&(model.end_offset() - 1)));
         assert!(offsets.iter().any(|o| (sealed[1]..sealed[2]).contains(o)), "after the damage");
         assert!(!offsets.iter().any(|o| (sealed[2]..sealed[3]).contains(o)), "the missing file");
-        let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
-        assert_eq!(appended.base_offset, model.end_offset());
+        assert_eq!(append_one(&log, 1, 10).await, model.end_offset());
     });
 }
 
 #[test]
 fn manually_deleted_segments_are_reported_as_damage() {
     let sim = Sim::new(9);
-    let model =
-        sim.run(append_batches_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
+    let model = write_closed_log(&sim, small_segment_config(), &[60_000; 80]);
     let segments = segment_offsets(&sim);
     sim.disk().delete(log_file(segments[0])).unwrap();
     sim.run(async {
@@ -227,8 +198,7 @@ fn manually_deleted_segments_are_reported_as_damage() {
     sim.run(async {
         let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert!(matches!(report.damage[..], [OpenDamage::MissingSegment { .. }]));
-        let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
-        assert_eq!(appended.base_offset, model.end_offset());
+        assert_eq!(append_one(&log, 1, 10).await, model.end_offset());
         let (offsets, _) = readable_offsets_and_damage_locations(&log).await;
         assert!(offsets.contains(&model.end_offset()) && offsets.contains(&segments[1]));
     });
@@ -236,15 +206,12 @@ fn manually_deleted_segments_are_reported_as_damage() {
 
 #[test]
 fn another_servers_log_opens_and_only_its_last_batch_may_be_truncated() {
-    let stored = |partition: u32, offset: u64, time: u64, tag: u64| -> Bytes {
-        stamp_batch_header(&batch(tag, &[100]), partition, offset, time)
-    };
     let put = |sim: &Sim, batches: &[Bytes], cut: usize| {
         let bytes = batches.concat();
         sim.disk().put(log_file(0), &bytes[..bytes.len() - cut]).unwrap();
     };
     // Logs written by other servers can have decreasing timestamps.
-    let batches: Vec<Bytes> = (0..5).map(|i| stored(PARTITION_ID, i, 5_000 - i * 10, i)).collect();
+    let batches: Vec<Bytes> = (0..5).map(|i| stored_batch(i, 5_000 - i * 10, i)).collect();
     for (cut, kept_batches) in [(0, 5), (1, 4), (300, 4)] {
         let sim = Sim::new(cut as u64);
         put(&sim, &batches, cut);
@@ -254,8 +221,7 @@ fn another_servers_log_opens_and_only_its_last_batch_may_be_truncated() {
             assert_eq!(log.watermarks().appended(), kept_batches);
             let got = poll(&log, From::First, 100, 1 << 20).await.unwrap();
             assert_eq!(got.bytes, batches[..kept_batches as usize].concat(), "byte for byte");
-            let appended = append_and_flush(&log, &batch(9, &[5]), Ack::Durable).await;
-            assert_eq!(appended.base_offset, kept_batches);
+            assert_eq!(append_one(&log, 9, 5).await, kept_batches);
             log.close().await.unwrap();
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert!(!report.adopted, "from now on it is ours");
@@ -270,8 +236,7 @@ fn another_servers_log_opens_and_only_its_last_batch_may_be_truncated() {
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         assert!(matches!(report.damage[..], [OpenDamage::Corrupt { segment: 0, .. }]));
-        let appended = append_and_flush(&log, &batch(9, &[5]), Ack::Durable).await;
-        assert_eq!(appended.base_offset, 5, "after the last valid batch");
+        assert_eq!(append_one(&log, 9, 5).await, 5, "after the last valid batch");
         log.close().await.unwrap();
     });
     assert_eq!(sim.disk().contents(log_file(0)).unwrap().len(), len);
@@ -294,18 +259,11 @@ fn a_misdirected_batch_of_another_partition_is_discarded() {
 }
 
 #[test]
-fn opening_fails_for_another_incarnation_but_not_for_a_damaged_manifest() {
+fn a_damaged_manifest_does_not_fail_the_open() {
     let sim = Sim::new(13);
-    sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10]));
-    let path = default_location().dir.join(corelog_storage::MANIFEST_FILE);
+    write_closed_log(&sim, LogConfig::default(), &[10]);
+    let path = manifest_path();
     let kept = sim.disk().contents(&path).unwrap();
-    sim.run(async {
-        let other = corelog_storage::Location { incarnation: 4, ..default_location() };
-        let shared = corelog_storage::Shared::new(sim.platform().clone(), SharedLimits::default());
-        let opened = Log::open(shared, other, LogConfig::default()).await;
-        let Err(error) = opened.map(|_| ()) else { panic!("another incarnation was opened") };
-        assert!(matches!(error, OpenError::OtherIncarnation { found: 3, expected: 4, .. }));
-    });
     // If one slot is damaged, the other is used. If both are, the log is recovered without a
     // manifest.
     for slots in [&[0_u64][..], &[4096], &[0, 4096]] {
@@ -322,22 +280,10 @@ fn opening_fails_for_another_incarnation_but_not_for_a_damaged_manifest() {
     }
 }
 
-fn corrupt_both_manifest_slots(sim: &Sim) {
-    for slot in [0, 4096] {
-        sim.disk()
-            .flip_bit(default_location().dir.join(corelog_storage::MANIFEST_FILE), slot + 20, 1)
-            .unwrap();
-    }
-}
-
 #[test]
 fn zeroed_batches_of_a_closed_log_are_damage_even_without_a_manifest() {
     let sim = Sim::new(15);
-    let starts = batch_positions(&sim.run(append_batches_and_close(
-        sim.platform(),
-        LogConfig::default(),
-        &[10, 20, 30],
-    )));
+    let starts = batch_positions(&write_closed_log(&sim, LogConfig::default(), &[10, 20, 30]));
     sim.disk().zero(log_file(0), starts[1]..starts[3]).unwrap();
     corrupt_both_manifest_slots(&sim);
     sim.run(async {
@@ -376,9 +322,7 @@ fn a_damaged_last_batch_after_other_damage_keeps_its_offsets_even_without_a_mani
     let sim = Sim::new(15);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        for number in 0..4 {
-            append_and_flush(&log, &batch(number, &[10]), Ack::Durable).await;
-        }
+        append_batches(&log, 0..4, &[10], Ack::Durable).await;
         log.close().await.unwrap();
     });
     let len = batch(0, &[10]).len() as u64;
@@ -394,11 +338,7 @@ fn a_damaged_last_batch_after_other_damage_keeps_its_offsets_even_without_a_mani
 fn zeroed_batches_in_a_sealed_segment_do_not_advance_the_end_offset() {
     let sim = Sim::new(15);
     let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
-    let starts = batch_positions(&sim.run(append_batches_and_close(
-        sim.platform(),
-        config.clone(),
-        &[10, 1 << 20, 30],
-    )));
+    let starts = batch_positions(&write_closed_log(&sim, config.clone(), &[10, 1 << 20, 30]));
     sim.disk().zero(log_file(0), starts[1]..starts[2]).unwrap();
     corrupt_both_manifest_slots(&sim);
     let (log, report) = sim.run(try_open(sim.platform(), config)).unwrap();
@@ -420,7 +360,7 @@ fn a_second_open_fails_while_the_partition_is_locked() {
 #[test]
 fn files_with_unknown_names_are_ignored_and_reported() {
     let sim = Sim::new(15);
-    sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10]));
+    write_closed_log(&sim, LogConfig::default(), &[10]);
     for strange in [
         "0.log",
         "00000000000000000001.log.gz",
@@ -430,7 +370,7 @@ fn files_with_unknown_names_are_ignored_and_reported() {
         "Thumbs.db",
         "99999999999999999999.log",
     ] {
-        sim.disk().put(default_location().dir.join(strange), b"junk").unwrap();
+        sim.disk().put(partition_file(strange), b"junk").unwrap();
     }
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
@@ -480,8 +420,7 @@ fn a_partition_opens_cleanly_after_a_power_cut_during_its_creation() {
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert_eq!(report.damage, []);
-            let appended: Appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
-            assert_eq!(appended.base_offset, 0);
+            assert_eq!(append_one(&log, 1, 10).await, 0);
         });
     }
 }
@@ -495,15 +434,7 @@ fn recovery_bounds_its_search_through_a_tail_of_fake_headers() {
     let tail_len = 3_u64 << 20;
     let mut tail = Vec::new();
     for i in 0..tail_len / 256 {
-        let header = BatchHeader {
-            partition_id: u64::from(PARTITION_ID),
-            base_offset: 1,
-            base_timestamp: 1,
-            origin_timestamp: 1,
-            batch_length: tail_len - i * 256,
-            batch_checksum: 0,
-            message_count: 1,
-        };
+        let header = BatchHeader { batch_checksum: 0, ..forged_header(1, tail_len - i * 256) };
         tail.extend_from_slice(&header.encode());
     }
     let mut file = sim.disk().contents(log_file(0)).unwrap();
@@ -534,7 +465,7 @@ fn a_whole_batch_with_an_implausible_offset_is_quarantined() {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         assert_eq!(report.row, "torn tail", "{report:?}");
         assert!(sim.disk().contents(&report.quarantined[0]).unwrap().ends_with(last));
-        let next = append_and_flush(&log, &batch(9, &[10]), Ack::Durable).await.base_offset;
+        let next = append_one(&log, 9, 10).await;
         assert_eq!(next, 1);
         log.close().await.unwrap();
     });
@@ -555,11 +486,11 @@ fn a_batch_after_a_gap_is_quarantined_with_a_manifest_and_kept_without_one() {
         bytes.drain(len..2 * len);
         sim.disk().put(log_file(0), &bytes).unwrap();
         if !has_mark {
-            sim.disk().delete(default_location().dir.join("manifest")).unwrap();
+            sim.disk().delete(manifest_path()).unwrap();
         }
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
-            let next = append_and_flush(&log, &batch(9, &[10]), Ack::Durable).await.base_offset;
+            let next = append_one(&log, 9, 10).await;
             if has_mark {
                 assert_eq!((report.row, next), ("torn tail", 1), "{report:?}");
                 let copy = sim.disk().contents(&report.quarantined[0]).unwrap();
@@ -589,11 +520,11 @@ fn offsets_of_intact_batches_that_follow_many_missing_ones_are_not_reused() {
         let mut last = bytes[57 * len..60 * len].to_vec();
         last[len + 20] ^= u8::from(damaged);
         sim.disk().put(log_file(0), &[&bytes[..len], &bytes[..before], &last].concat()).unwrap();
-        sim.disk().delete(default_location().dir.join("manifest")).unwrap();
+        sim.disk().delete(manifest_path()).unwrap();
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert_eq!(report.damage.len(), 1, "{report:?}");
-            let next = append_and_flush(&log, &batch(9, &[10]), Ack::Durable).await.base_offset;
+            let next = append_one(&log, 9, 10).await;
             assert_eq!(next, 60, "{before} bytes before, damaged {damaged}");
             log.close().await.unwrap();
         });

@@ -2,27 +2,14 @@
 //! damaged. The batches alone determine the log's contents, and a rebuilt index equals the
 //! original.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-
 use crate::common::*;
 use corelog_format::{BatchHeader, Expect, IndexEntry, Step, scan};
 use corelog_storage::{MANIFEST_FILE, OpenDamage};
 use corelog_testkit::sampled_or_all_seeds;
 
-fn dense_index_config() -> LogConfig {
-    LogConfig { index_step: 4096, ..small_segment_config() }
-}
-
 async fn open_without_cache(sim: &Sim) -> Log {
     let limits = SharedLimits { cache_bytes: 0, read_ahead_bytes: 0, ..SharedLimits::default() };
     open_with_limits(sim.platform(), dense_index_config(), limits).await.expect("it opens").0
-}
-
-/// Returns the contents of the files whose names end with `ending`.
-fn files_ending_with(sim: &Sim, ending: &str) -> BTreeMap<PathBuf, Vec<u8>> {
-    let files = sim.disk().files().into_iter().filter(|path| file_name(path).ends_with(ending));
-    files.map(|path| (path.clone(), sim.disk().contents(path).unwrap())).collect()
 }
 
 /// Asserts that every index matches its segment: it has one entry per index step, and each entry
@@ -40,8 +27,7 @@ fn check_indexes(sim: &Sim, config: &LogConfig) {
             }
         }
         let index = sim.disk().contents(path.with_extension("index")).unwrap_or_default();
-        let found: Vec<IndexEntry> =
-            index.chunks_exact(24).map(|raw| IndexEntry::decode(raw.try_into().unwrap())).collect();
+        let found = index_entries(&index);
         assert_eq!(index.len() % 24, 0, "{}", path.display());
         assert_eq!(found, expected, "{}", path.display());
     }
@@ -53,9 +39,9 @@ async fn check_lookups(log: &Log, model: &LogModel, rng: &mut Rng) {
     for (_, appended) in &model.batches {
         if rng.chance(1, 4) {
             let offset = appended.base_offset;
-            let got = poll(log, From::Offset(offset), 1, 1).await.unwrap();
+            let got = poll_one(log, From::Offset(offset)).await;
             assert_eq!(got.batches()[0].first_offset(), offset);
-            let got = poll(log, From::Timestamp(appended.base_timestamp), 1, 1).await.unwrap();
+            let got = poll_one(log, From::Timestamp(appended.base_timestamp)).await;
             assert_eq!(got.batches()[0].first_offset(), offset);
         }
     }
@@ -65,13 +51,12 @@ async fn check_lookups(log: &Log, model: &LogModel, rng: &mut Rng) {
 #[test]
 fn a_log_without_indexes_or_manifest_is_recovered_from_its_batches() {
     let sim = Sim::new(1);
-    let model =
-        sim.run(append_batches_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
+    let model = write_closed_log(&sim, dense_index_config(), &[7_000; 400]);
     check_indexes(&sim, &dense_index_config());
     let original = files_ending_with(&sim, ".index");
     assert!(original.len() >= 3);
     original.keys().for_each(|path| sim.disk().delete(path).unwrap());
-    sim.disk().delete(default_location().dir.join(MANIFEST_FILE)).unwrap();
+    sim.disk().delete(manifest_path()).unwrap();
     sim.run(async {
         let log = open_without_cache(&sim).await;
         assert_eq!(log.watermarks().appended(), model.end_offset());
@@ -80,10 +65,7 @@ fn a_log_without_indexes_or_manifest_is_recovered_from_its_batches() {
         for _ in 0..100 {
             let offset = rng.below(400);
             let got = poll(&log, From::Offset(offset), 3, 1 << 20).await.unwrap();
-            for served in got.batches() {
-                let (bytes, appended) = &model.batches[served.first_offset() as usize];
-                assert_same_batch(&served, bytes, *appended);
-            }
+            model.assert_contains(&got);
             sim.clock().sleep(Duration::from_millis(rng.below(20))).await;
         }
         check_lookups(&log, &model, &mut rng).await;
@@ -102,7 +84,7 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
         for killed in [false, true] {
             let context = format!("index {old_index}, manifest {old_manifest}, killed {killed}");
             let sim = Sim::new(2);
-            sim.run(append_batches_and_close(sim.platform(), dense_index_config(), &[7_000; 100]));
+            write_closed_log(&sim, dense_index_config(), &[7_000; 100]);
             let old: Vec<_> = files_ending_with(&sim, ".index")
                 .into_iter()
                 .filter(|_| old_index)
@@ -111,11 +93,7 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
             assert!(!old.is_empty());
             let mut model = sim.run(async {
                 let log = open(sim.platform(), dense_index_config()).await;
-                let mut model = LogModel::default();
-                for tag in 0..400 {
-                    let bytes = batch(tag, &[7_000]);
-                    model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
-                }
+                let mut model = append_batches(&log, 0..400, &[7_000], Ack::Durable).await;
                 let start = log.trim(segment_offsets(&sim)[2]).await.unwrap().start;
                 assert!(start > 100, "the segment of the old files is trimmed");
                 model.batches.retain(|(_, appended)| appended.base_offset >= start);
@@ -138,11 +116,8 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
                     assert!(only_missing_segments, "{context}, round {round}: {:?}", report.damage);
                     assert_eq!(report.damage.is_empty(), !old_manifest || round > 0, "{context}");
                     let first = model.batches[0].1.base_offset;
-                    assert_eq!(
-                        log.watermarks().appended(),
-                        model.end_offset(),
-                        "{context}, round {round}"
-                    );
+                    let end = log.watermarks().appended();
+                    assert_eq!(end, model.end_offset(), "{context}, round {round}");
                     let got = poll(&log, From::First, 1, 1).await;
                     match got {
                         Ok(got) => assert_eq!(got.batches()[0].first_offset(), first, "{context}"),
@@ -152,8 +127,7 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
                         }
                         Err(error) => panic!("{context}: {error}"),
                     }
-                    let bytes = batch(round, &[30]);
-                    model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+                    model.append(&log, batch(round, &[30]), Ack::Durable).await;
                     check_lookups(&log, &model, &mut Rng::new(round)).await;
                     if round == 1 {
                         log.close().await.unwrap();
@@ -168,12 +142,11 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
 #[test]
 fn an_index_of_another_segment_or_partition_is_not_used() {
     let sim = Sim::new(3);
-    let model =
-        sim.run(append_batches_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
+    let model = write_closed_log(&sim, dense_index_config(), &[7_000; 400]);
     let indexes = files_ending_with(&sim, ".index");
     let paths: Vec<_> = indexes.keys().cloned().collect();
     let other = Sim::new(4);
-    other.run(append_batches_and_close(other.platform(), dense_index_config(), &[5_000; 400]));
+    write_closed_log(&other, dense_index_config(), &[5_000; 400]);
     let foreign = other.disk().contents(index_file(0)).unwrap();
     for round in 0..3 {
         for (i, path) in paths.iter().enumerate() {
@@ -204,21 +177,19 @@ fn an_unreadable_index_does_not_change_poll_results() {
         (errno::EIO, IoOp::Read),
     ] {
         let sim = Sim::new(5);
-        let model =
-            sim.run(append_batches_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
+        let model = write_closed_log(&sim, dense_index_config(), &[7_000; 400]);
         let original = files_ending_with(&sim, ".index");
-        let fault = Fault::fail(code).of(op).on(".index").for_ever();
-        let fault = sim.disk().inject(fault);
+        let fault = fail_all(&sim, code, op, ".index");
         sim.run(async {
             let log = open_without_cache(&sim).await;
             let mut rng = Rng::new(1);
             for _ in 0..20 {
                 let offset = rng.below(400);
-                let got = poll(&log, From::Offset(offset), 1, 1).await.unwrap();
+                let got = poll_one(&log, From::Offset(offset)).await;
                 let (bytes, appended) = &model.batches[offset as usize];
                 assert_same_batch(&got.batches()[0], bytes, *appended);
                 let time = From::Timestamp(appended.base_timestamp);
-                assert_eq!(poll(&log, time, 1, 1).await.unwrap().bytes, got.bytes);
+                assert_eq!(poll_one(&log, time).await.bytes, got.bytes);
             }
             assert!(sim.disk().hits(fault) > 0);
             log.close().await.unwrap();
@@ -238,8 +209,7 @@ fn the_index_stays_correct_across_reopens_with_one_append_each() {
     for round in 0..40 {
         sim.run(async {
             let log = open(sim.platform(), dense_index_config()).await;
-            let bytes = batch(round, &[3_000 + 100 * round as usize]);
-            model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Written).await);
+            model.append(&log, batch(round, &[3_000 + 100 * round as usize]), Ack::Written).await;
             if round % 3 > 0 {
                 log.close().await.unwrap();
             }
@@ -260,8 +230,7 @@ fn the_index_stays_correct_across_reopens_with_one_append_each() {
 #[test]
 fn zeros_in_an_index_do_not_change_a_segments_last_timestamp() {
     let sim = Sim::new(7);
-    let model =
-        sim.run(append_batches_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
+    let model = write_closed_log(&sim, dense_index_config(), &[7_000; 400]);
     let original = sim.run(async {
         let log = open(sim.platform(), dense_index_config()).await;
         let original = log.sealed_segments().await;
@@ -281,7 +250,7 @@ fn zeros_in_an_index_do_not_change_a_segments_last_timestamp() {
                 assert_eq!(actual, original, "{entries} zeros after {keep}");
                 let last = model.batches[original[0].end_offset as usize - 1].1.base_timestamp;
                 assert_eq!(actual[0].last_timestamp, last);
-                let got = poll(&log, From::Timestamp(last), 1, 1).await.unwrap();
+                let got = poll_one(&log, From::Timestamp(last)).await;
                 assert_eq!(got.next_offset, original[0].end_offset);
                 log.close().await.unwrap();
             });
@@ -292,14 +261,13 @@ fn zeros_in_an_index_do_not_change_a_segments_last_timestamp() {
 #[test]
 fn a_damaged_timestamp_in_an_index_does_not_postpone_expiry() {
     let sim = Sim::new(7);
-    let model =
-        sim.run(append_batches_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
+    let model = write_closed_log(&sim, dense_index_config(), &[7_000; 400]);
     // An entry ends with an 8-byte timestamp and an 8-byte position, so this is the second most
     // significant byte of the last entry's timestamp.
     let byte = sim.disk().contents(index_file(0)).unwrap().len() as u64 - 10;
     sim.disk().flip_bit(index_file(0), byte, 6).unwrap();
-    let first = sim
-        .run(async { open(sim.platform(), dense_index_config()).await.sealed_segments().await[0] });
+    let log = sim.run(open(sim.platform(), dense_index_config()));
+    let first = sim.run(log.sealed_segments())[0];
     let last_batch = model.batches[first.end_offset as usize - 1].1;
     assert_eq!(first.last_timestamp, last_batch.base_timestamp);
 }
@@ -309,7 +277,7 @@ fn randomly_damaged_indexes_are_rebuilt_with_the_original_entries() {
     let sim = Sim::new(8);
     let mut sizes = Rng::new(8);
     let sizes: Vec<usize> = (0..500).map(|_| sizes.below(12_000) as usize).collect();
-    let model = sim.run(append_batches_and_close(sim.platform(), dense_index_config(), &sizes));
+    let model = write_closed_log(&sim, dense_index_config(), &sizes);
     check_indexes(&sim, &dense_index_config());
     let original = files_ending_with(&sim, ".index");
     let image = sim.disk().image_of_power_cut(1);
@@ -339,7 +307,7 @@ fn randomly_damaged_indexes_are_rebuilt_with_the_original_entries() {
             check_lookups(&log, &model, &mut rng).await;
             // Look up every batch, so that every wrong index entry is detected.
             for (_, appended) in &model.batches {
-                poll(&log, From::Offset(appended.base_offset), 1, 1).await.unwrap();
+                poll_one(&log, From::Offset(appended.base_offset)).await;
             }
             sim.clock().sleep(Duration::from_secs(1)).await;
             check_lookups(&log, &model, &mut rng).await;
@@ -350,9 +318,7 @@ fn randomly_damaged_indexes_are_rebuilt_with_the_original_entries() {
         for (path, bytes) in original.iter().take(original.len() - 1) {
             let now = sim.disk().contents(path).unwrap_or_default();
             let entries = |bytes: &[u8]| {
-                let whole = bytes.chunks_exact(24);
-                let decode = |raw: &[u8]| IndexEntry::decode(raw.try_into().unwrap());
-                whole.map(decode).map(|e| (e.base_offset, e.position)).collect::<Vec<_>>()
+                Vec::from_iter(index_entries(bytes).iter().map(|it| (it.base_offset, it.position)))
             };
             // Two kinds of error are harmless and may remain: a wrong timestamp, and wrong or
             // missing entries in the last two index steps.
@@ -375,14 +341,8 @@ fn index_entries_beyond_the_end_of_the_log_are_removed() {
         let sizes = [500; 60];
         let model = sim.run(async {
             let log = open(sim.platform(), config.clone()).await;
-            let mut model = LogModel::default();
-            let manifest_fault =
-                Fault::fail(errno::ENOSPC).of(IoOp::Open).on(MANIFEST_FILE).for_ever();
-            let manifest_fault = sim.disk().inject(manifest_fault);
-            for (tag, len) in sizes.iter().enumerate() {
-                let bytes = batch(tag as u64, &[*len]);
-                model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
-            }
+            let manifest_fault = fail_all(&sim, errno::ENOSPC, IoOp::Open, MANIFEST_FILE);
+            let model = append_sizes(&log, &sizes, Ack::Durable).await;
             let _ = log.close().await;
             sim.disk().lift(manifest_fault);
             model
@@ -395,7 +355,7 @@ fn index_entries_beyond_the_end_of_the_log_are_removed() {
         for file_len in starts.iter().copied().chain(middles) {
             let sim = Sim::from_image(file_len, &image);
             if !has_manifest {
-                sim.disk().delete(default_location().dir.join(MANIFEST_FILE)).unwrap();
+                sim.disk().delete(manifest_path()).unwrap();
             }
             sim.disk().truncate(log_file(0), file_len).unwrap();
             let whole = starts[1..].iter().filter(|end| **end <= file_len).count();
@@ -405,8 +365,7 @@ fn index_entries_beyond_the_end_of_the_log_are_removed() {
                     let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
                     assert_eq!(report.damage, [], "cut at {file_len}, manifest {has_manifest}");
                     assert_eq!(log.watermarks().appended(), left.end_offset(), "cut at {file_len}");
-                    let bytes = batch(900 + round, &[900]);
-                    left.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+                    left.append(&log, batch(900 + round, &[900]), Ack::Durable).await;
                     check_lookups(&log, &left, &mut Rng::new(file_len)).await;
                     log.close().await.unwrap();
                 });
@@ -423,10 +382,10 @@ fn index_entries_beyond_the_end_of_the_log_are_removed() {
 #[test]
 fn a_segment_that_recovery_creates_again_gets_its_index_file_again() {
     let sim = Sim::new(11);
-    sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[100]));
+    write_closed_log(&sim, LogConfig::default(), &[100]);
     sim.disk().put(log_file(1), &[]).unwrap();
     sim.disk().put(index_file(1), &[]).unwrap();
-    sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[100]));
+    write_closed_log(&sim, LogConfig::default(), &[100]);
     assert_eq!(segment_offsets(&sim), [0, 1]);
     assert_eq!(sim.disk().contents(index_file(1)).unwrap(), [0_u8; 0]);
 }
@@ -435,8 +394,7 @@ fn a_segment_that_recovery_creates_again_gets_its_index_file_again() {
 fn the_empty_index_of_a_short_segment_is_stored_once() {
     let sim = Sim::new(10);
     for (round, expected_opens) in [(0, 2), (1, 1)] {
-        let opens = Fault::delay(Duration::ZERO).of(IoOp::Open).on(".index").for_ever();
-        let opens = sim.disk().inject(opens);
+        let opens = count_operations(&sim, IoOp::Open, ".index");
         sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
             for tag in 0..4 {

@@ -6,10 +6,6 @@ use crate::common::*;
 use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot, checksum};
 use corelog_storage::{MANIFEST_FILE, OpenDamage, OpenError};
 
-fn manifest_path() -> std::path::PathBuf {
-    default_location().dir.join(MANIFEST_FILE)
-}
-
 /// Decodes a manifest file. Returns the current manifest and the slot that holds it.
 fn current_manifest(bytes: &[u8]) -> (Manifest, Slot) {
     let (a, b) = bytes.split_at(SLOT_LEN);
@@ -82,11 +78,7 @@ fn sealing_advances_the_durable_mark_and_closing_moves_it_to_the_log_end() {
 fn a_corrupt_closed_log_is_not_truncated_even_if_one_manifest_slot_is_damaged() {
     for slot in [0, SLOT_LEN as u64] {
         let sim = Sim::new(3);
-        let starts = batch_positions(&sim.run(append_batches_and_close(
-            sim.platform(),
-            LogConfig::default(),
-            &[10, 20, 30],
-        )));
+        let starts = batch_positions(&write_closed_log(&sim, LogConfig::default(), &[10, 20, 30]));
         sim.disk().flip_bit(manifest_path(), slot + 40, 1).unwrap();
         sim.disk().flip_bit(log_file(0), starts[2] - 1, 1).unwrap();
         sim.run(async {
@@ -122,20 +114,16 @@ fn the_durable_mark_never_passes_the_synced_data() {
                 }
                 assert_eq!(at as u64, mark.position, "seed {seed}");
             }
-            flush_durably(&log).await;
+            log.flush(Ack::Durable).await.unwrap();
         });
     }
-}
-
-async fn flush_durably(log: &Log) {
-    log.flush(Ack::Durable).await.unwrap();
 }
 
 #[test]
 fn a_newer_manifest_version_is_refused_and_no_file_is_changed() {
     for slot in [0, SLOT_LEN] {
         let sim = Sim::new(5);
-        sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10, 20]));
+        write_closed_log(&sim, LogConfig::default(), &[10, 20]);
         let mut bytes = sim.disk().contents(manifest_path()).unwrap();
         bytes[slot + 16] = 5;
         let sum = checksum::xxh3(&bytes[slot + 16..slot + SLOT_LEN]);
@@ -157,8 +145,7 @@ fn a_newer_manifest_version_is_refused_and_no_file_is_changed() {
 fn an_unreadable_manifest_slot_counts_as_damaged_and_is_rewritten() {
     for (bad, lost) in [(0..1, false), (4096..4097, false), (0..8192, true)] {
         let sim = Sim::new(6);
-        let model =
-            sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10, 20, 30]));
+        let model = write_closed_log(&sim, LogConfig::default(), &[10, 20, 30]);
         let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(MANIFEST_FILE).over(bad.clone());
         let fault = sim.disk().inject(fault.for_ever());
         sim.run(async {
@@ -192,11 +179,10 @@ fn an_unreadable_manifest_slot_counts_as_damaged_and_is_rewritten() {
 #[test]
 fn a_manifest_error_that_is_not_damage_fails_the_open_and_changes_nothing() {
     let sim = Sim::new(7);
-    let model =
-        sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10, 20, 30]));
+    let model = write_closed_log(&sim, LogConfig::default(), &[10, 20, 30]);
     for (code, op) in [(errno::EMFILE, IoOp::Open), (errno::EACCES, IoOp::Open), (6, IoOp::Read)] {
         let before = (sim.disk().contents(manifest_path()).unwrap(), sim.disk().files());
-        let fault = sim.disk().inject(Fault::fail(code).of(op).on(MANIFEST_FILE).for_ever());
+        let fault = fail_all(&sim, code, op, MANIFEST_FILE);
         sim.run(async {
             let opened = try_open(sim.platform(), LogConfig::default()).await.map(|_| ());
             let Err(OpenError::Io(error)) = opened else { panic!("{code}: {opened:?}") };
@@ -213,7 +199,7 @@ fn a_manifest_error_that_is_not_damage_fails_the_open_and_changes_nothing() {
 #[test]
 fn another_incarnation_is_refused_even_with_one_damaged_manifest_slot() {
     let sim = Sim::new(8);
-    sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10, 20]));
+    write_closed_log(&sim, LogConfig::default(), &[10, 20]);
     for damaged in [None, Some(0), Some(4096)] {
         let kept = sim.disk().contents(manifest_path()).unwrap();
         if let Some(slot) = damaged {
@@ -221,7 +207,7 @@ fn another_incarnation_is_refused_even_with_one_damaged_manifest_slot() {
         }
         sim.run(async {
             let other = Location { incarnation: 4, ..default_location() };
-            let shared = Shared::new(sim.platform().clone(), Default::default());
+            let shared = default_shared(&sim);
             let opened = Log::open(shared, other, LogConfig::default()).await.map(|_| ());
             let Err(OpenError::OtherIncarnation { found: 3, expected: 4, .. }) = opened else {
                 panic!("{opened:?}");

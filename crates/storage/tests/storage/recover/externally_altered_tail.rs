@@ -1,8 +1,6 @@
 //! Recovery distinguishes a torn tail, which a crash can leave, from an altered one, which no crash
 //! explains.
 
-use std::path::PathBuf;
-
 use corelog_format::{BatchBuilder, Message};
 use corelog_storage::OpenDamage;
 use corelog_testkit::sampled_or_all_cases;
@@ -17,10 +15,6 @@ struct KilledPartition {
     /// The position in the segment at which the second batch starts.
     last_batch_start: usize,
     last_batch_end: usize,
-}
-
-fn manifest_path() -> PathBuf {
-    default_location().dir.join("manifest")
 }
 
 impl KilledPartition {
@@ -65,9 +59,7 @@ impl KilledPartition {
     fn recover_and_read_quarantine(&self, sim: &Sim) -> Option<Vec<u8>> {
         let end = sim.run(async { open(sim.platform(), self.config.clone()).await.bounds().end });
         sim.disk().power_cut(1);
-        sim.disk()
-            .contents(default_location().dir.join(format!("quarantine/{end:020}.altered")))
-            .ok()
+        sim.disk().contents(partition_file(format!("quarantine/{end:020}.altered"))).ok()
     }
 
     fn is_quarantined_as_altered(&self, change: impl FnOnce(&mut Vec<u8>)) -> bool {
@@ -85,10 +77,8 @@ fn every_flipped_bit_of_the_last_batch_is_detected() {
         let killed = KilledPartition::new(enforce_fsync, start, payloads);
         assert!(!killed.is_quarantined_as_altered(|_| {}));
         for bit in sampled_or_all_cases(8 * start..8 * killed.last_batch_end, 7) {
-            assert!(
-                killed.is_quarantined_as_altered(|log| log[bit / 8] ^= 1 << (bit % 8)),
-                "{start}: bit {bit}"
-            );
+            let flip = |log: &mut Vec<u8>| log[bit / 8] ^= 1 << (bit % 8);
+            assert!(killed.is_quarantined_as_altered(flip), "{start}: bit {bit}");
         }
     }
 }
@@ -153,11 +143,8 @@ fn an_externally_altered_tail_is_quarantined_despite_a_power_cut_at_any_step() {
         let opening = async { drop(open(sim.platform(), killed.config.clone()).await) };
         let is_done = sim.run_until_halt(steps, opening).is_some();
         sim.disk().power_cut(steps);
-        assert_eq!(
-            killed.recover_and_read_quarantine(&sim).unwrap(),
-            killed.segment_contents[600..1500],
-            "{steps}"
-        );
+        let quarantined = killed.recover_and_read_quarantine(&sim).unwrap();
+        assert_eq!(quarantined, killed.segment_contents[600..1500], "{steps}");
         if is_done {
             break;
         }
@@ -222,11 +209,8 @@ fn an_altered_batch_above_the_mark_costs_no_intact_batch_after_it() {
                 assert!(report.damage.len() + report.earlier_damage.len() > 0, "{report:?}");
                 let lost = poll(&log, From::Offset(0), 1, 1).await;
                 assert!(matches!(lost, Err(PollError::Corrupt { resume_offset: Some(1), .. })));
-                assert_eq!(poll(&log, From::Offset(1), 1, 1).await.unwrap().message_count, 1);
-                assert_eq!(
-                    append_and_flush(&log, &batch(3, &[9]), Ack::Durable).await.base_offset,
-                    2
-                );
+                assert_eq!(poll_one(&log, From::Offset(1)).await.message_count, 1);
+                assert_eq!(append_one(&log, 3, 9).await, 2);
             });
             if is_done {
                 break;
@@ -247,13 +231,13 @@ fn an_altered_tail_is_reported_as_damage_until_there_is_space_to_quarantine_it()
             matches!(report.damage[..], [OpenDamage::Corrupt { segment: 0, position: 600, .. }]),
             "{report:?}"
         );
-        assert_eq!(poll(&log, From::Offset(0), 1, 1).await.unwrap().message_count, 1);
+        assert_eq!(poll_one(&log, From::Offset(0)).await.message_count, 1);
         sim.clock().sleep(Duration::from_secs(5)).await;
 
         sim.disk().set_capacity(u64::MAX);
         let (log, report) = log.reopen().await.unwrap();
         assert!(report.altered.is_some() && report.damage.is_empty(), "{report:?}");
-        assert_eq!(append_and_flush(&log, &batch(3, &[9]), Ack::Durable).await.base_offset, 1);
+        assert_eq!(append_one(&log, 3, 9).await, 1);
         sim.clock().sleep(Duration::from_secs(5)).await;
         log.close().await.unwrap();
 

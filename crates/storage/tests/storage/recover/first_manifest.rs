@@ -14,8 +14,7 @@ fn a_manifest_that_is_only_in_the_page_cache_is_written_again() {
         sim.run(async {
             // The process is killed after this write fails, so the manifest is at most in the
             // cache.
-            let fails = Fault::fail(errno::EIO).of(IoOp::Write).on(MANIFEST_FILE);
-            sim.disk().inject(fails.for_ever());
+            fail_all(&sim, errno::EIO, IoOp::Write, MANIFEST_FILE);
             assert!(try_open(sim.platform(), LogConfig::default()).await.is_err());
         });
         sim.disk().process_kill(seed);

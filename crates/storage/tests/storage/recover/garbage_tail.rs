@@ -39,17 +39,12 @@ fn a_last_batch_with_any_wrong_length_is_a_torn_tail() {
             let model = append_batches_and_kill(&sim, LogConfig::default(), &[20, 32]);
             let at = batch_positions(&model)[2];
             assert_eq!(at, 660);
-            let mut bytes = BatchHeader {
-                partition_id: u64::from(PARTITION_ID),
-                base_offset: 2,
+            let header = BatchHeader {
                 base_timestamp: u64::MAX / 2,
-                origin_timestamp: 1,
-                batch_length: length,
-                batch_checksum: 7,
                 message_count: count,
-            }
-            .encode()
-            .to_vec();
+                ..forged_header(2, length)
+            };
+            let mut bytes = header.encode().to_vec();
             if with_checksum {
                 set_header_checksum(&mut bytes, if with_frames { &frames[..8] } else { &[] });
             }
@@ -71,11 +66,7 @@ fn sim_with_durable_batches(closed: bool) -> (Sim, LogModel) {
     let sizes: Vec<usize> = (0..24).map(|_| rng.below(900) as usize).collect();
     let model = sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        let mut model = LogModel::default();
-        for (tag, len) in sizes.iter().enumerate() {
-            let bytes = batch(tag as u64, &[*len]);
-            model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
-        }
+        let model = append_sizes(&log, &sizes, Ack::Durable).await;
         if closed {
             log.close().await.unwrap();
         }
@@ -116,7 +107,7 @@ fn a_log_with_random_tail_damage_opens_and_serves_no_garbage() {
             let sim = Sim::from_image(seed, &image);
             damage_tail(&sim, end, &mut rng);
             let opened = sim.run_until_halt(20_000, async {
-                let (log, _) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
+                let log = open(sim.platform(), LogConfig::default()).await;
                 check_recovered_log(&log, &model, closed, seed).await;
             });
             assert!(opened.is_some(), "seed {seed}, closed {closed}: it does not end");
@@ -155,6 +146,6 @@ async fn check_recovered_log(log: &Log, model: &LogModel, closed: bool, seed: u6
     let bytes: Bytes = batch(seed, &[10]);
     let appended = append_and_flush(log, &bytes, Ack::Durable).await;
     assert_eq!(appended.base_offset, end, "seed {seed}");
-    let got = poll(log, From::Offset(end), 1, 1).await.unwrap();
+    let got = poll_one(log, From::Offset(end)).await;
     assert_same_batch(&got.batches()[0], &bytes, appended);
 }

@@ -53,22 +53,18 @@ struct RecoveryPlanCase {
 impl RecoveryPlanCase {
     fn new(kind: &str) -> RecoveryPlanCase {
         let sim = Sim::new(1);
-        let startup = build_partition_directory(&sim, kind);
-        let place = match startup {
+        let startup_mode = build_partition_directory(&sim, kind);
+        let location = match startup_mode {
             StartupMode::Journaled => {
                 Location { dir: "/p0".into(), incarnation: 10, ..default_location() }
             }
             _ => default_location(),
         };
-        RecoveryPlanCase {
-            disk_image: sim.disk().image_of_power_cut(1),
-            startup_mode: startup,
-            location: place,
-        }
+        RecoveryPlanCase { disk_image: sim.disk().image_of_power_cut(1), startup_mode, location }
     }
 
     async fn open(&self, sim: &Sim) -> Option<(Log, Shared<SimPlatform>)> {
-        let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+        let shared = default_shared(sim);
         let place = self.location.clone();
         let config = small_segment_config();
         if let StartupMode::TruncateOrReset(_) | StartupMode::ExtendWithMissingOffsets(_) =
@@ -112,20 +108,15 @@ impl RecoveryPlanCase {
             _ => {}
         }
         for &(nth, interruption) in interruptions {
-            let fault = if let Interruption::Error(code) = interruption {
-                Fault::fail(code)
-            } else {
-                Fault::halt()
+            let fault = match interruption {
+                Interruption::Error(code) => Fault::fail(code),
+                _ => Fault::halt(),
             };
             let fault = sim.disk().inject(fault.from_nth(nth));
             sim.disk().clear_trace();
             let log = sim.run_until_halt(1 << 24, self.run_startup(&sim));
-            let mut syncs = sim
-                .disk()
-                .trace()
-                .into_iter()
-                .skip(nth as usize - 1)
-                .map(|it| it.op == IoOp::SyncDir);
+            let events = sim.disk().trace().into_iter().skip(nth as usize - 1);
+            let mut syncs = events.map(|it| it.op == IoOp::SyncDir);
             if syncs.next() == Some(true) && syncs.any(|is_sync| is_sync) {
                 return Err(format!(
                     "{interruptions:?}: a failed sync of the directory was repeated"
@@ -134,10 +125,7 @@ impl RecoveryPlanCase {
             if let Some(log) = log.iter().flatten().find(|log| log.fault().is_some()) {
                 sim.run(log.close()).unwrap_err();
             }
-            match interruption {
-                Interruption::PowerCut => sim.disk().power_cut(nth),
-                _ => sim.disk().process_kill(nth),
-            }
+            crash(&sim, interruption == Interruption::PowerCut, nth);
             sim.disk().lift(fault);
             drop(log);
         }
@@ -168,22 +156,16 @@ impl RecoveryPlanCase {
     fn recovered_state(&self, sim: &Sim, seed: u64) -> Option<RecoveredState> {
         let log = sim.run(self.run_startup(sim))?;
         let disk = sim.disk();
+        let bounds = log.bounds();
+        let time = bounds.last_timestamp + 1_000;
+        let next = stamp_batch_header(&batch(99, &[10]), PARTITION_ID, bounds.end, time);
+        let next = AdmittedBatch::admit(next).unwrap().already_stamped();
         let reply = AppendReply::default();
-        let next = stamp_batch_header(
-            &batch(99, &[10]),
-            PARTITION_ID,
-            log.bounds().end,
-            log.bounds().last_timestamp + 1_000,
-        );
         sim.run(async {
-            log.append(
-                AdmittedBatch::admit(next).unwrap().already_stamped(),
-                Ack::Durable,
-                reply.clone(),
-            );
+            log.append(next, Ack::Durable, reply.clone());
             log.flush(Ack::Durable).await.ok()
         })?;
-        reply.get()?.ok()?;
+        reply.ok()?;
         disk.power_cut(seed);
         if let Some(slot) = (seed % 3).checked_sub(1) {
             disk.flip_bit(self.location.dir.join(MANIFEST_FILE), slot * 4_096 + 20, 1).unwrap();
@@ -201,22 +183,17 @@ impl RecoveryPlanCase {
                 let got = poll(&log, From::Offset(offset), 1, 1).await.ok();
                 served_hashes.push(got.map(|got| xxh3(&got.batches()[0].bytes()[256..])));
             }
-            let fork_marker_count =
-                disk.files().iter().filter(|path| file_name(path).ends_with("fork")).count();
-            let kept = disk
-                .files()
-                .into_iter()
-                .filter(|path| path.starts_with(self.location.dir.join("quarantine")));
-            let kept = kept
-                .filter(|path| !file_name(path).ends_with("tmp"))
-                .map(|path| disk.contents(path).unwrap());
+            let mut kept = disk.files();
+            kept.retain(|path| path.starts_with(self.location.dir.join("quarantine")));
+            kept.retain(|path| !file_name(path).ends_with("tmp"));
+            let kept = kept.iter().map(|path| disk.contents(path).unwrap());
             let quarantine_hashes =
                 kept.filter(|bytes| !bytes.is_empty()).map(|bytes| xxh3(&bytes)).collect();
             Some(RecoveredState {
                 offset_range,
                 served_message_hashes: served_hashes,
                 damaged_segment_count: damaged_segments,
-                divergence_marker_count: fork_marker_count,
+                divergence_marker_count: files_ending_with(sim, "fork").len(),
                 quarantine_hashes,
             })
         })
@@ -255,10 +232,8 @@ fn check_double_interruptions(kind: &str, pairs: usize) -> Result<(), String> {
             let is_chosen =
                 pairs > 1 || first_index % 4 == (first_index / 16 + step / 4 + part) % 4;
             for round in (0..pairs.div_ceil(4)).filter(|_| is_chosen) {
-                check(&[
-                    first,
-                    (nth, INTERRUPTIONS[(first_index / 4 + step + round + part / 4) % 4]),
-                ])?;
+                let second = INTERRUPTIONS[(first_index / 4 + step + round + part / 4) % 4];
+                check(&[first, (nth, second)])?;
             }
         }
     }
@@ -267,10 +242,8 @@ fn check_double_interruptions(kind: &str, pairs: usize) -> Result<(), String> {
 
 fn assert_recovery_converges(kinds: &[&str]) {
     let failed = kinds.iter().filter_map(|kind| {
-        Some(format!(
-            "{kind}: {}\n",
-            check_double_interruptions(kind, sample_or_full_size(1, 16)).err()?
-        ))
+        let error = check_double_interruptions(kind, sample_or_full_size(1, 16)).err()?;
+        Some(format!("{kind}: {error}\n"))
     });
     let failed: String = failed.collect();
     assert!(failed.is_empty(), "{failed}");
@@ -335,10 +308,8 @@ fn the_recovery_convergence_check_detects_canary_bugs() {
         (Canary::LateEvidence, "flipped"),
     ] {
         canary::set(Some(safeguard));
-        assert!(
-            check_double_interruptions(kind, 4).is_err(),
-            "{safeguard:?} is not caught by {kind}"
-        );
+        let result = check_double_interruptions(kind, 4);
+        assert!(result.is_err(), "{safeguard:?} is not caught by {kind}");
     }
     canary::set(None);
 }

@@ -1,7 +1,7 @@
 //! Damage that was found is remembered across restarts, until it is repaired, accepted or deleted.
 
 use corelog_format::gap_file_name;
-use corelog_storage::{LogError, LossQuery, OnGap, Policy};
+use corelog_storage::{LogError, LossQuery, OnGap};
 
 use super::recovery_fixtures::{BATCH_LEN, write_manifest, write_segment};
 use crate::common::*;
@@ -10,7 +10,7 @@ use crate::common::*;
 /// `work` ran.
 fn count_damaged_segments_then_run_and_cut_power(sim: &Sim, work: impl AsyncFnOnce(&Log)) -> usize {
     let damaged = sim.run(async {
-        let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+        let shared = default_shared(sim);
         let (log, report) =
             Log::open(shared.clone(), default_location(), small_segment_config()).await.unwrap();
         assert!(report.ignored.is_empty(), "{report:?}");
@@ -33,41 +33,26 @@ fn damage_is_remembered_until_it_is_repaired_accepted_or_deleted() {
         write_segment(&sim, 3..4);
         write_manifest(&sim, [0, 0], 3, 4);
         sim.disk().flip_bit(log_file(0), BATCH_LEN + 900, 1).unwrap();
-        let before =
-            count_damaged_segments_then_run_and_cut_power(&sim, async |log| match finder {
-                "scrub" => {
-                    assert_eq!(scrub_and_count_damaged_and_repaired(log, 1 << 30).await, (1, 0))
-                }
-                _ => assert!(poll(log, From::Offset(1), 1, 1).await.is_err()),
-            });
-        assert_eq!(
-            [
-                before,
-                count_damaged_segments_then_run_and_cut_power(&sim, async |_| {}),
-                count_damaged_segments_then_run_and_cut_power(&sim, async |_| {})
-            ],
-            [0, 1, 1],
-            "{finder}"
-        );
+        let run = async |log: &Log| match finder {
+            "scrub" => assert_eq!(scrub_and_count_damaged_and_repaired(log, 1 << 30).await, (1, 0)),
+            _ => assert!(poll(log, From::Offset(1), 1, 1).await.is_err()),
+        };
+        assert_eq!(count_damaged_segments_then_run_and_cut_power(&sim, run), 0, "{finder}");
+        for _ in 0..2 {
+            let damaged = count_damaged_segments_then_run_and_cut_power(&sim, async |_| {});
+            assert_eq!(damaged, 1, "{finder}");
+        }
         match resolution {
             "repair" => write_segment(&sim, 0..3),
-            "accept" => {
-                sim.disk().put(default_location().dir.join(gap_file_name(&(1..2))), &[]).unwrap()
-            }
+            "accept" => sim.disk().put(partition_file(gap_file_name(&(1..2))), &[]).unwrap(),
             _ => drop(count_damaged_segments_then_run_and_cut_power(&sim, async |log| {
                 assert_eq!(log.trim(3).await.unwrap().start, 3)
             })),
         }
-        let has_record =
-            || sim.disk().files().iter().any(|path| file_name(path).ends_with("damaged"));
-        assert_eq!(
-            count_damaged_segments_then_run_and_cut_power(&sim, async |_| assert!(
-                !has_record(),
-                "{resolution}"
-            )),
-            0,
-            "{resolution}"
-        );
+        let damaged = count_damaged_segments_then_run_and_cut_power(&sim, async |_| {
+            assert!(files_ending_with(&sim, "damaged").is_empty(), "{resolution}")
+        });
+        assert_eq!(damaged, 0, "{resolution}");
     }
 }
 
@@ -78,16 +63,13 @@ fn a_data_loss_stays_accepted_after_a_power_cut_and_lookups_skip_the_lost_batch(
     write_manifest(&sim, [0, 0], 0, 5);
     count_damaged_segments_then_run_and_cut_power(&sim, async |log| {
         sim.disk().flip_bit(log_file(0), BATCH_LEN + 900, 1).unwrap();
-        let fault =
-            sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Open).on(".gap").for_ever());
+        let fault = fail_all(&sim, errno::ENOSPC, IoOp::Open, ".gap");
         assert!(matches!(log.losses(LossQuery::Accept(0..5)).await, Err(LogError::NotRecorded(_))));
         sim.disk().lift(fault);
         assert_eq!(log.losses(LossQuery::Accept(0..5)).await.unwrap()[0].offsets, 1..2);
     });
     let damaged = count_damaged_segments_then_run_and_cut_power(&sim, async |log| {
-        let mut policy = Policy::default();
-        policy.on_gap = OnGap::SkipRepaired;
-        log.set_policy(policy);
+        set_policy_with(log, |policy| policy.on_gap = OnGap::SkipRepaired);
         assert_eq!(log.losses(LossQuery::All).await.unwrap(), []);
         let first = async |from| {
             log.poll(corelog_storage::PollQuery::new(from, 1, 1)).await.unwrap().first_offset
@@ -122,8 +104,6 @@ fn accepting_many_data_losses_causes_no_more_disk_reads_than_listing_them() {
         assert!(search(LossQuery::Accept(0..1)).await.1 <= listing);
         assert_eq!(search(LossQuery::Known).await.0, []);
     });
-    assert_eq!(
-        [damaged, count_damaged_segments_then_run_and_cut_power(&sim, async |_| {})],
-        [0, 0]
-    );
+    assert_eq!(damaged, 0);
+    assert_eq!(count_damaged_segments_then_run_and_cut_power(&sim, async |_| {}), 0);
 }

@@ -3,7 +3,7 @@
 //! skipped, and its offsets are not reused.
 
 use corelog_format::checksum::xxh3;
-use corelog_storage::{AdmittedBatch, OnGap, OpenError, Policy};
+use corelog_storage::{AdmittedBatch, OnGap, OpenError};
 
 use super::recovery_fixtures::{BATCH_LEN, write_manifest, write_segment};
 use crate::common::*;
@@ -53,9 +53,7 @@ fn a_sealed_newer_format_batch_is_neither_skipped_nor_counted_as_damage() {
     write_manifest(&sim, [0, 0], 3, 4);
     sim.run(async {
         let log = open(sim.platform(), small_segment_config()).await;
-        let mut policy = Policy::default();
-        policy.on_gap = OnGap::Skip;
-        log.set_policy(policy);
+        set_policy_with(&log, |policy| policy.on_gap = OnGap::Skip);
         assert_eq!(poll(&log, From::Offset(0), 10, 1 << 20).await.unwrap().next_offset, 2);
         let error = poll(&log, From::Offset(2), 1, 1).await.err().unwrap();
         assert!(error.to_string().contains("newer format"), "{error}");

@@ -2,10 +2,8 @@
 //! was being created during a crash. The file is reused, kept or quarantined, and never blocks the
 //! creation of the next segment.
 
-use std::cell::RefCell;
-
 use crate::common::*;
-use corelog_storage::{MANIFEST_FILE, OpenDamage};
+use corelog_storage::OpenDamage;
 
 /// Payload sizes. The batch at offset 0 fills the first segment, and the others are in the second.
 const PAYLOAD_SIZES: [usize; 4] = [1 << 20, 700, 600, 500];
@@ -18,53 +16,40 @@ enum PreviousShutdown {
     ManifestLost,
 }
 
+use PreviousShutdown::{Closed, Killed, ManifestLost};
+
 fn simulate_previous_run(sim: &Sim, previous_run: PreviousShutdown, sizes: &[usize]) -> LogModel {
-    match previous_run {
-        PreviousShutdown::Killed => append_batches_and_kill(sim, small_segment_config(), sizes),
-        _ => sim.run(append_batches_and_close(sim.platform(), small_segment_config(), sizes)),
+    let model = match previous_run {
+        Killed => append_batches_and_kill(sim, small_segment_config(), sizes),
+        _ => write_closed_log(sim, small_segment_config(), sizes),
+    };
+    if previous_run == ManifestLost {
+        sim.disk().delete(manifest_path()).unwrap();
     }
+    model
 }
 
 /// Returns the offsets of the batches that polls serve, skipping damage.
 async fn served_offsets(log: &Log) -> Vec<u64> {
-    let mut next = log.watermarks().start();
-    let mut offsets = Vec::new();
-    while next < log.watermarks().appended() {
-        match poll(log, From::Offset(next), u32::MAX, 1 << 22).await {
-            Ok(got) => {
-                offsets.extend(got.batches().iter().map(|batch| batch.header().base_offset));
-                next = got.next_offset;
-            }
-            Err(PollError::Corrupt { resume_offset: Some(resume), .. }) => {
-                assert!(resume > next, "the resume offset advances");
-                next = resume;
-            }
-            Err(error) => panic!("{error}"),
-        }
-    }
-    offsets
+    let read = read_skipping_damage(log, "").await;
+    assert!(read.damage.iter().all(|it| it.corrupt_at.is_some() && it.resume_offset.is_some()));
+    read.offsets()
 }
 
 #[test]
 fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
-    for previous_run in
-        [PreviousShutdown::Closed, PreviousShutdown::Killed, PreviousShutdown::ManifestLost]
-    {
+    for previous_run in [Closed, Killed, ManifestLost] {
         for sizes in [&PAYLOAD_SIZES[..2], &PAYLOAD_SIZES[..]] {
             let context = format!("{previous_run:?}, {} batches in it", sizes.len() - 1);
             let sim = Sim::new(1);
             let model = simulate_previous_run(&sim, previous_run, sizes);
             sim.disk().flip_bit(log_file(1), 9, 0).unwrap();
-            if previous_run == PreviousShutdown::ManifestLost {
-                sim.disk().delete(default_location().dir.join(MANIFEST_FILE)).unwrap();
-            }
             let damaged = sim.disk().contents(log_file(1)).unwrap();
             let intact = sim.disk().contents(log_file(0)).unwrap();
             // A damaged last batch above the mark is truncated. Other damage stays in the file, and
             // polls skip it.
             let mut expected = Vec::from_iter([0].into_iter().chain(2..model.end_offset()));
-            let least =
-                if previous_run == PreviousShutdown::Closed { model.end_offset() } else { 1 };
+            let least = if previous_run == Closed { model.end_offset() } else { 1 };
             for round in 0..3 {
                 sim.run(async {
                     let (log, report) =
@@ -73,17 +58,12 @@ fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
                         let is_expected_damage = |d: &OpenDamage| {
                             matches!(d, OpenDamage::Corrupt { segment: 1, position: 0, .. })
                         };
-                        let is_truncated =
-                            previous_run == PreviousShutdown::Killed && sizes.len() == 2;
-                        assert_eq!(
-                            report.damage.iter().any(is_expected_damage),
-                            !is_truncated,
-                            "{context}"
-                        );
+                        let is_truncated = previous_run == Killed && sizes.len() == 2;
+                        let is_reported = report.damage.iter().any(is_expected_damage);
+                        assert_eq!(is_reported, !is_truncated, "{context}");
                         // Recovery quarantines a file without any valid batch if the next segment
                         // needs that file's name.
-                        let moved =
-                            previous_run == PreviousShutdown::ManifestLost && sizes.len() == 2;
+                        let moved = previous_run == ManifestLost && sizes.len() == 2;
                         assert_eq!(report.cut_bytes > 0, is_truncated || moved, "{context}");
                         assert_eq!(report.quarantined.is_empty(), !moved, "{context}");
                     }
@@ -110,51 +90,30 @@ fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
 
 #[test]
 fn the_newest_segment_may_be_empty_or_hold_only_zeros() {
-    for previous_run in
-        [PreviousShutdown::Closed, PreviousShutdown::Killed, PreviousShutdown::ManifestLost]
-    {
+    for previous_run in [Closed, Killed, ManifestLost] {
         for zeros in [0, 1, 255, 256, 4096, 9_000, 1 << 20] {
             for sizes in [&[][..], &PAYLOAD_SIZES[..1], &PAYLOAD_SIZES[..]] {
                 let context = format!("{previous_run:?}, {zeros} zeros, {} batches", sizes.len());
                 let sim = Sim::new(2);
                 let mut model = simulate_previous_run(&sim, previous_run, sizes);
                 sim.disk().put(log_file(model.end_offset()), &vec![0; zeros]).unwrap();
-                if previous_run == PreviousShutdown::ManifestLost {
-                    sim.disk().delete(default_location().dir.join(MANIFEST_FILE)).unwrap();
-                }
                 for round in 0..3 {
                     sim.run(async {
                         let opened = try_open(sim.platform(), small_segment_config()).await;
                         let (log, report) = opened.unwrap();
                         // Without a manifest, recovery may infer from the name of the later file
                         // that batches are missing, and report damage.
-                        let gap = previous_run == PreviousShutdown::ManifestLost
-                            && round == 0
-                            && sizes.len() == 4;
+                        let gap = previous_run == ManifestLost && round == 0 && sizes.len() == 4;
                         assert!(gap || report.damage.is_empty(), "{context}: {:?}", report.damage);
-                        assert_eq!(log.watermarks().appended(), model.end_offset(), "{context}");
-                        for poll_from in
-                            [From::Last(1), From::Offset(model.end_offset().saturating_sub(1))]
-                        {
-                            let got = poll(&log, poll_from, 9, 1).await.unwrap();
-                            assert_eq!(
-                                got.message_count,
-                                u32::from(model.end_offset() > 0),
-                                "{context}"
-                            );
+                        let end = model.end_offset();
+                        assert_eq!(log.watermarks().appended(), end, "{context}");
+                        for from in [From::Last(1), From::Offset(end.saturating_sub(1))] {
+                            let got = poll(&log, from, 9, 1).await.unwrap();
+                            assert_eq!(got.message_count, u32::from(end > 0), "{context}");
                         }
-                        assert_eq!(
-                            poll(&log, From::Offset(model.end_offset()), 9, 1)
-                                .await
-                                .unwrap()
-                                .message_count,
-                            0
-                        );
-                        let bytes = batch(90 + round, &[40]);
-                        model.push(
-                            bytes.clone(),
-                            append_and_flush(&log, &bytes, Ack::Durable).await,
-                        );
+                        let got = poll(&log, From::Offset(end), 9, 1).await.unwrap();
+                        assert_eq!(got.message_count, 0);
+                        model.append(&log, batch(90 + round, &[40]), Ack::Durable).await;
                         model.assert_matches(&log, &mut Rng::new(round)).await;
                     });
                     sim.disk().process_kill(round);
@@ -177,47 +136,28 @@ fn a_crash_at_any_step_of_creating_a_segment_is_recovered() {
             {
                 let context = format!("{config:?} step {step} power {is_power_cut}");
                 let sim = Sim::new(seed);
-                let model = RefCell::new(LogModel::default());
-                let log = sim.run(async {
-                    let log = open(sim.platform(), config.clone()).await;
-                    let bytes = batch(0, &[PAYLOAD_SIZES[0]]);
-                    let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
-                    model.borrow_mut().push(bytes, appended);
-                    log
-                });
-                let halt = sim.disk().inject(Fault::halt().from_nth(step));
-                let next = batch(1, &[PAYLOAD_SIZES[1]]);
-                let done = sim.run_until_halt(u64::MAX >> 1, async {
-                    let appended = append_and_flush(&log, &next, Ack::Durable).await;
-                    model.borrow_mut().push(next.clone(), appended);
+                let mut model = LogModel::default();
+                let log = sim.run(open(sim.platform(), config.clone()));
+                sim.run(model.append(&log, batch(0, &[PAYLOAD_SIZES[0]]), Ack::Durable));
+                let done = run_until_operation(&sim, step, async {
+                    model.append(&log, batch(1, &[PAYLOAD_SIZES[1]]), Ack::Durable).await;
                     log.close().await.unwrap();
                 });
-                sim.disk().lift(halt);
                 drop(log);
-                match is_power_cut {
-                    true => sim.disk().power_cut(seed),
-                    false => sim.disk().process_kill(seed),
-                }
-                let mut model = model.into_inner();
+                crash(&sim, is_power_cut, seed);
                 for round in 0..2 {
                     sim.run(async {
                         let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
                         assert_eq!(report.damage, [], "{context}");
                         let end = log.watermarks().appended();
-                        assert!(
-                            (model.end_offset()..=2 + round).contains(&end),
-                            "{context}: end {end}"
-                        );
+                        let allowed = model.end_offset()..=2 + round;
+                        assert!(allowed.contains(&end), "{context}: end {end}");
                         if round == 0 {
                             lost += u32::from(end == 1);
                             stored += u32::from(end == 2);
                         }
                         model.add_unacknowledged_batches(&log).await;
-                        let bytes = batch(90 + round, &[40]);
-                        model.push(
-                            bytes.clone(),
-                            append_and_flush(&log, &bytes, Ack::Durable).await,
-                        );
+                        model.append(&log, batch(90 + round, &[40]), Ack::Durable).await;
                         model.assert_matches(&log, &mut Rng::new(round)).await;
                     });
                     sim.disk().power_cut(seed);
@@ -256,8 +196,7 @@ fn check_failed_segment_creation(context: &str, is_refusal: bool, inject_fault: 
     let mut model = sim.run(async {
         let log = open(sim.platform(), small_segment_config()).await;
         let mut model = LogModel::default();
-        let bytes = batch(0, &[PAYLOAD_SIZES[0]]);
-        model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+        model.append(&log, batch(0, &[PAYLOAD_SIZES[0]]), Ack::Durable).await;
         // Wait until the mark is stored, because that also needs a file descriptor.
         sim.clock().sleep(Duration::from_secs(3)).await;
         inject_fault(&sim);
@@ -271,10 +210,8 @@ fn check_failed_segment_creation(context: &str, is_refusal: bool, inject_fault: 
         sim.disk().lift_all();
         sim.disk().set_open_files_max(usize::MAX);
         if log.fault().is_none() {
-            let bytes = batch(1, &[10]);
-            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
+            let appended = model.append(&log, batch(1, &[10]), Ack::Durable).await;
             assert_eq!(appended.base_offset, 1, "{context}: no offset was used");
-            model.push(bytes, appended);
         }
         model
     });
@@ -282,8 +219,7 @@ fn check_failed_segment_creation(context: &str, is_refusal: bool, inject_fault: 
     sim.run(async {
         let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(report.damage, [], "{context}");
-        let bytes = batch(2, &[10]);
-        model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+        model.append(&log, batch(2, &[10]), Ack::Durable).await;
         model.assert_matches(&log, &mut Rng::new(3)).await;
     });
 }

@@ -2,20 +2,14 @@
 //! another server.
 
 use crate::common::*;
-use corelog_format::{BatchBuilder, IndexEntry, Message};
+use corelog_format::{IndexEntry, Message};
 use corelog_storage::{OpenDamage, OpenError};
-
-/// Returns a batch stamped with an offset and a timestamp, as a server stores it.
-fn stored_batch(offset: u64, time: u64, tag: u64) -> Bytes {
-    stamp_batch_header(&batch(tag, &[100]), PARTITION_ID, offset, time)
-}
 
 #[test]
 fn a_wrong_index_entry_at_the_end_does_not_change_the_end_offset() {
     for wrong_offset in [0, 2, 1 << 40] {
         let sim = Sim::new(wrong_offset);
-        let mut model =
-            sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[700; 10]));
+        let mut model = write_closed_log(&sim, LogConfig::default(), &[700; 10]);
         let position = sim.disk().contents(log_file(0)).unwrap().len() as u64;
         let entry = IndexEntry { base_offset: wrong_offset, base_timestamp: u64::MAX, position };
         let mut index = sim.disk().contents(index_file(0)).unwrap();
@@ -25,13 +19,9 @@ fn a_wrong_index_entry_at_the_end_does_not_change_the_end_offset() {
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert_eq!(report.damage, []);
-            assert_eq!(
-                log.watermarks().appended(),
-                model.end_offset(),
-                "the index said {wrong_offset}"
-            );
-            let bytes = batch(77, &[10]);
-            model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+            let end = log.watermarks().appended();
+            assert_eq!(end, model.end_offset(), "the index said {wrong_offset}");
+            model.append(&log, batch(77, &[10]), Ack::Durable).await;
             model.assert_matches(&log, &mut Rng::new(wrong_offset)).await;
         });
     }
@@ -41,7 +31,7 @@ fn a_wrong_index_entry_at_the_end_does_not_change_the_end_offset() {
 fn an_index_entry_for_a_lost_batch_does_not_break_timestamp_lookups() {
     // An index may reach the disk before the batch that its last entry points to is durable.
     let sim = Sim::new(4);
-    let model = sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[700; 10]));
+    let model = write_closed_log(&sim, LogConfig::default(), &[700; 10]);
     let position = sim.disk().contents(log_file(0)).unwrap().len() as u64;
     let entry = IndexEntry { base_offset: model.end_offset(), base_timestamp: u64::MAX, position };
     let mut index = sim.disk().contents(index_file(0)).unwrap();
@@ -50,7 +40,7 @@ fn an_index_entry_for_a_lost_batch_does_not_break_timestamp_lookups() {
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         let time = model.batches[4].1.base_timestamp;
-        assert_eq!(poll(&log, From::Timestamp(time), 1, 1).await.unwrap().next_offset, 5);
+        assert_eq!(poll_one(&log, From::Timestamp(time)).await.next_offset, 5);
     });
 }
 
@@ -74,7 +64,7 @@ fn timestamps_keep_increasing_after_an_empty_last_segment() {
             let log = open(sim.platform(), small_segment_config()).await;
             for appended in [first, last] {
                 let time = From::Timestamp(appended.base_timestamp);
-                let got = poll(&log, time, 1, 1).await.unwrap();
+                let got = poll_one(&log, time).await;
                 assert_eq!(got.next_offset, appended.base_offset + 1, "found by its time");
             }
             log.close().await.unwrap();
@@ -90,7 +80,7 @@ fn timestamps_keep_increasing_after_an_empty_last_segment() {
 #[test]
 fn timestamps_keep_increasing_after_damage_in_the_last_segment() {
     let sim = Sim::new(6);
-    let model = sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[700; 10]));
+    let model = write_closed_log(&sim, LogConfig::default(), &[700; 10]);
     sim.disk().flip_bit(log_file(0), 400, 1).unwrap();
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
@@ -115,8 +105,7 @@ fn an_imported_log_with_a_damaged_batch_length_in_its_middle_is_not_truncated() 
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         assert!(matches!(report.damage[..], [OpenDamage::Corrupt { segment: 0, .. }]));
         assert_eq!((report.cut_bytes, report.quarantined.len()), (0, 0));
-        let appended = append_and_flush(&log, &batch(9, &[5]), Ack::Durable).await;
-        assert_eq!(appended.base_offset, 5, "after the last valid batch");
+        assert_eq!(append_one(&log, 9, 5).await, 5, "after the last valid batch");
     });
     assert_eq!(sim.disk().contents(log_file(0)).unwrap().len(), bytes.len());
 }
@@ -138,13 +127,6 @@ fn a_batch_with_the_maximum_timestamp_causes_no_panic() {
     assert_eq!(sim.disk().contents(log_file(0)).unwrap().len(), kept);
 }
 
-/// Returns a producer's batch with one message that holds `payload`.
-fn batch_with_payload(payload: &[u8]) -> Bytes {
-    let mut builder = BatchBuilder::new();
-    builder.push(Message::new(payload).id(1)).unwrap();
-    builder.finish().unwrap().into()
-}
-
 #[test]
 fn batches_forged_inside_a_payload_are_not_served_and_do_not_block_appends() {
     // A malicious producer embeds valid-looking batches in a payload, with the right partition ID
@@ -155,7 +137,7 @@ fn batches_forged_inside_a_payload_are_not_served_and_do_not_block_appends() {
         let outer = sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
             append_and_flush(&log, &batch(1, &[10]), Ack::Written).await;
-            let outer = batch_with_payload(&stored_batch(offset, time, 7).repeat(3));
+            let outer = batch_of(Message::new(&stored_batch(offset, time, 7).repeat(3)).id(1));
             append_and_flush(&log, &outer, Ack::Written).await;
             log.close().await.unwrap();
             outer
@@ -196,14 +178,12 @@ fn an_invalid_config_is_refused_before_any_file_is_created() {
 #[test]
 fn an_index_that_could_not_be_read_once_is_read_the_next_time() {
     let sim = Sim::new(11);
-    let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
     sim.run(async {
         append_batches_and_close(sim.platform(), small_segment_config(), &[5_000; 300]).await;
-        let opened = open_with_limits(sim.platform(), small_segment_config(), limits).await;
-        let (log, _) = opened.unwrap();
+        let log = open_uncached(sim.platform(), small_segment_config()).await;
         let cost = async |offset: u64| {
             let before = log.stats().disk_read_bytes;
-            let got = poll(&log, From::Offset(offset), 1, 1).await.unwrap();
+            let got = poll_one(&log, From::Offset(offset)).await;
             assert_eq!(got.next_offset, offset + 1);
             log.stats().disk_read_bytes - before
         };
@@ -222,11 +202,8 @@ fn blank_segment_files_are_skipped_and_removed() {
         // lost, so all batches stay above the mark.
         let fault = Fault::lose_write().on("manifest").from_nth(2).for_ever();
         let fault = sim.disk().inject(fault);
-        let model = append_batches_and_kill(
-            &sim,
-            small_segment_config(),
-            &[500_000, 500_000, 100_000, 10, 20],
-        );
+        let sizes = [500_000, 500_000, 100_000, 10, 20];
+        let model = append_batches_and_kill(&sim, small_segment_config(), &sizes);
         sim.disk().lift(fault);
         assert_eq!(segment_offsets(&sim), [0, 3]);
         for blank in [1, 2, 4, 7] {
@@ -249,15 +226,14 @@ fn blank_segment_files_are_skipped_and_removed() {
 fn removal_of_a_stray_segment_is_durable_even_if_the_mark_is_unchanged() {
     for stray in [&[][..], &stored_batch(9, 7, 1)] {
         let sim = Sim::new(13);
-        sim.run(append_batches_and_close(sim.platform(), LogConfig::default(), &[10, 20]));
+        write_closed_log(&sim, LogConfig::default(), &[10, 20]);
         sim.disk().put(log_file(9), stray).unwrap();
         let log = sim.run(open(sim.platform(), LogConfig::default()));
         for seed in 0..20 {
             let left = sim.disk().image_of_power_cut(seed).files();
             assert!(!left.contains(&log_file(9)), "seed {seed}: {left:?}");
-            let quarantined = left
-                .iter()
-                .filter(|path| path.starts_with(default_location().dir.join("quarantine")));
+            let quarantined =
+                left.iter().filter(|path| path.starts_with(partition_file("quarantine")));
             // The quarantine holds two files: the stray segment, and the `.altered` record that
             // reports a change which no crash explains.
             assert_eq!(quarantined.count(), 2 * usize::from(!stray.is_empty()), "seed {seed}");

@@ -2,7 +2,6 @@
 //! write after a clean close, and needs few reads even if the whole index is wrong.
 
 use crate::common::*;
-use corelog_format::IndexEntry;
 
 const COUNTED_IO_OPS: [IoOp; 13] = [
     IoOp::Open,
@@ -32,17 +31,10 @@ fn op_counts_and_bytes_read_by_open(sim: &Sim, config: &LogConfig) -> ([u64; 13]
     (std::array::from_fn(|op| after.0[op] - before.0[op]), after.1 - before.1)
 }
 
-fn stored_batch(offset: u64) -> Bytes {
-    stamp_batch_header(&batch(offset, &[100]), PARTITION_ID, offset, 5_000 + offset)
-}
-
 /// Returns a simulator with a closed log of `count` segments. Each has one batch, except that the
 /// engine has appended another to the last.
-fn sim_with_segments(count: u64) -> Sim {
-    let sim = Sim::new(count);
-    for offset in 0..count {
-        sim.disk().put(log_file(offset), &stored_batch(offset)).unwrap();
-    }
+fn sim_with_closed_log(count: u64) -> Sim {
+    let sim = sim_with_segments(count);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         assert_eq!(log.watermarks().appended(), count);
@@ -56,7 +48,7 @@ fn sim_with_segments(count: u64) -> Sim {
 #[test]
 fn the_cost_of_opening_does_not_depend_on_the_number_of_segments() {
     let costs = [1, 10, 100, 1_000].map(|count| {
-        let sim = sim_with_segments(count);
+        let sim = sim_with_closed_log(count);
         let closed = op_counts_and_bytes_read_by_open(&sim, &LogConfig::default());
         // Also measure after a kill, which leaves batches above the mark.
         sim.run(async {
@@ -74,7 +66,7 @@ fn the_cost_of_opening_does_not_depend_on_the_number_of_segments() {
 
 #[test]
 fn opening_a_cleanly_closed_log_writes_nothing() {
-    let sim = sim_with_segments(3);
+    let sim = sim_with_closed_log(3);
     let (ops, _) = op_counts_and_bytes_read_by_open(&sim, &LogConfig::default());
     for (op, count) in COUNTED_IO_OPS.into_iter().zip(ops) {
         let changes =
@@ -87,7 +79,7 @@ fn opening_a_cleanly_closed_log_writes_nothing() {
 /// After a crash, ten thousand partitions may be opened at once, so every unnecessary sync matters.
 #[test]
 fn opening_after_a_kill_syncs_the_log_and_stores_the_mark() {
-    let sim = sim_with_segments(3);
+    let sim = sim_with_closed_log(3);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         append_and_flush(&log, &batch(1, &[1_000]), Ack::Written).await;
@@ -103,15 +95,11 @@ fn opening_after_a_kill_syncs_the_log_and_stores_the_mark() {
 fn an_entirely_wrong_index_costs_only_a_few_extra_reads() {
     let config = LogConfig { index_step: 4096, ..LogConfig::default() };
     let sim = Sim::new(2);
-    let model = sim.run(append_batches_and_close(sim.platform(), config.clone(), &[3_900; 1_000]));
+    let model = write_closed_log(&sim, config.clone(), &[3_900; 1_000]);
     let (intact_index_ops, _) = op_counts_and_bytes_read_by_open(&sim, &config);
     let bytes = sim.disk().contents(index_file(0)).unwrap();
     assert!(bytes.len() > 24 * 900);
-    for (i, raw) in bytes.chunks_exact(24).enumerate().skip(1) {
-        let entry = IndexEntry::decode(raw.try_into().unwrap());
-        let entry = IndexEntry { position: entry.position + 1, ..entry };
-        sim.disk().overwrite(index_file(0), i as u64 * 24, &entry.encode()).unwrap();
-    }
+    change_index_entries(&sim, &index_file(0), |entry| entry.position += 1);
     let (wrong_index_ops, read) = op_counts_and_bytes_read_by_open(&sim, &config);
     let reads = wrong_index_ops[2] - intact_index_ops[2];
     assert!((5..25).contains(&reads), "{reads} reads of {} entries", bytes.len() / 24);
@@ -121,7 +109,7 @@ fn an_entirely_wrong_index_costs_only_a_few_extra_reads() {
         assert_eq!(log.watermarks().appended(), model.end_offset());
         // The recovery scan has rebuilt the index.
         let before = log.stats().disk_read_bytes;
-        poll(&log, From::Offset(500), 1, 1).await.unwrap();
+        poll_one(&log, From::Offset(500)).await;
         assert!(log.stats().disk_read_bytes - before < 100_000);
     });
 }

@@ -10,19 +10,8 @@ use corelog_storage::OpenDamage;
 fn fill_log_and_kill_process() -> (Sim, LogModel, [u64; 5]) {
     let sim = Sim::new(1);
     let model = append_batches_and_kill(&sim, LogConfig::default(), &[5_000, 5_000, 9_000, 300]);
-    let mut at = 0;
-    let ends = model.batches.iter().map(|(bytes, _)| {
-        at += bytes.len() as u64;
-        at
-    });
-    let starts: Vec<u64> = std::iter::once(0).chain(ends).collect();
+    let starts = batch_positions(&model);
     (sim, model, starts.try_into().unwrap())
-}
-
-fn inject_bad_sector(sim: &Sim, at: u64) -> corelog_io::sim::FaultId {
-    let at = at.next_multiple_of(4096);
-    let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(0)));
-    sim.disk().inject(fault.over(at..at + 1).for_ever())
 }
 
 /// The last batch is unreadable at first and readable later. Its offset must not be reused.
@@ -61,7 +50,7 @@ fn a_timestamp_lookup_that_may_match_unreadable_data_fails() {
 #[test]
 fn unreadable_batches_are_served_once_the_read_error_clears() {
     for code in [errno::EIO, 61, 84] {
-        let (sim, mut model, starts) = fill_log_and_kill_process();
+        let (sim, model, starts) = fill_log_and_kill_process();
         let at = starts[2].next_multiple_of(4096);
         let fault = Fault::fail(code).of(IoOp::Read).on(file_name(&log_file(0))).over(at..at + 1);
         let fault = sim.disk().inject(fault.for_ever());
@@ -92,16 +81,7 @@ fn unreadable_batches_are_served_once_the_read_error_clears() {
             assert_eq!(got.next_offset, 4, "every byte is still there");
             let got = poll(&log, From::Offset(end), 9, 1 << 20).await.unwrap();
             assert_eq!(got.batches()[0].first_offset(), end);
-            model.batches.truncate(4);
-            for (batch, (bytes, appended)) in poll(&log, From::First, 9, 1 << 20)
-                .await
-                .unwrap()
-                .batches()
-                .iter()
-                .zip(&model.batches)
-            {
-                assert_same_batch(batch, bytes, *appended);
-            }
+            model.assert_contains(&poll(&log, From::First, 9, 1 << 20).await.unwrap());
         });
     }
 }
@@ -126,26 +106,21 @@ fn a_torn_tail_before_a_bad_sector_is_not_truncated() {
     });
     sim.disk().lift(fault);
     let after = sim.disk().contents(log_file(0)).unwrap();
-    assert_eq!(
-        after[starts[2] as usize..starts[4] as usize],
-        before[starts[2] as usize..starts[4] as usize]
-    );
+    let last_batches = starts[2] as usize..starts[4] as usize;
+    assert_eq!(after[last_batches.clone()], before[last_batches]);
 }
 
 #[test]
 fn a_bad_sector_below_the_mark_does_not_change_the_end_offset() {
     let sim = Sim::new(2);
     let config = LogConfig { index_step: 4096, ..LogConfig::default() };
-    let model = sim.run(append_batches_and_close(sim.platform(), config.clone(), &[3_000; 6]));
+    let model = write_closed_log(&sim, config.clone(), &[3_000; 6]);
     let fault = inject_bad_sector(&sim, 4 * 3_304);
     sim.run(async {
         let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
         assert!(matches!(report.damage[..], [OpenDamage::Unreadable { segment: 0, .. }]));
-        assert_eq!(
-            log.watermarks().appended(),
-            model.end_offset(),
-            "the mark knows the next offset"
-        );
+        let end = log.watermarks().appended();
+        assert_eq!(end, model.end_offset(), "the mark knows the next offset");
         log.close().await.unwrap();
     });
     sim.disk().lift(fault);
@@ -166,9 +141,7 @@ fn without_space_for_the_quarantine_the_log_opens_read_only_and_loses_nothing() 
         assert!(report.read_only && report.row == "torn tail");
         assert!(log.fault().unwrap().error.is_full());
         check_read_only(&case, &log, "full").await;
-        let partial_copies =
-            sim.disk().files().into_iter().filter(|path| file_name(path).ends_with("tmp"));
-        assert_eq!(partial_copies.count(), 0, "half a copy takes no space");
+        assert!(files_ending_with(&sim, "tmp").is_empty(), "half a copy takes no space");
         let now = sim.disk().contents(log_file(1)).unwrap();
         assert_eq!(now.len(), before.len(), "nothing is truncated");
         // While the disk is full, a reopen is read-only again. Once there is space, it completes
@@ -188,13 +161,11 @@ fn without_space_for_the_quarantine_the_log_opens_read_only_and_loses_nothing() 
 fn a_failure_to_store_the_mark_blocks_neither_opening_nor_appends() {
     for code in [errno::ENOSPC, errno::EIO] {
         let (sim, mut model, _) = fill_log_and_kill_process();
-        let fault = Fault::fail(code).of(IoOp::Write).on(corelog_storage::MANIFEST_FILE);
-        let fault = sim.disk().inject(fault.for_ever());
+        let fault = fail_all(&sim, code, IoOp::Write, corelog_storage::MANIFEST_FILE);
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert_eq!(report.damage, []);
-            let bytes = batch(9, &[10]);
-            model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+            model.append(&log, batch(9, &[10]), Ack::Durable).await;
         });
         sim.disk().power_cut(1);
         sim.disk().lift(fault);
@@ -214,7 +185,7 @@ fn a_log_that_a_full_disk_has_left_read_only_frees_its_space_by_a_trim() {
         sim.disk().set_capacity(sim.disk().used());
         let check_writable = async |(log, report): (Log, corelog_storage::OpenReport)| {
             assert!(report.damage.is_empty() && report.altered.is_none(), "{report:?}");
-            assert_eq!(append_and_flush(&log, &batch(3, &[9]), Ack::Durable).await.base_offset, 2);
+            assert_eq!(append_one(&log, 3, 9).await, 2);
             assert_eq!(log.watermarks().start(), 2);
         };
         sim.run(async {

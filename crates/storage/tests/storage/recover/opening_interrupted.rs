@@ -31,10 +31,7 @@ fn recovery_interrupted_at_any_step_reaches_the_same_result() {
                     let (hit, opened) = open_and_check_fault_hit(&sim, Fault::halt().from_nth(at));
                     was_triggered |= hit && at == nth;
                     drop(opened);
-                    match is_power_cut {
-                        true => sim.disk().power_cut(seed),
-                        false => sim.disk().process_kill(seed),
-                    }
+                    crash(&sim, is_power_cut, seed);
                     case.reset_faults(&sim);
                 }
                 case.check_recovery(&sim, false, &context);
@@ -101,15 +98,10 @@ fn a_quarantined_segment_does_not_reappear_after_the_log_grows_past_it() {
         for seed in 0..6 {
             let context = format!("killed at {nth}, power cut {seed}");
             let sim = Sim::new(seed);
-            let mut model = sim.run(append_batches_and_close(
-                sim.platform(),
-                small_segment_config(),
-                &[10, 10],
-            ));
+            let mut model = write_closed_log(&sim, small_segment_config(), &[10, 10]);
             let time = model.batches[1].1.base_timestamp;
-            sim.disk()
-                .put(log_file(9), &stamp_batch_header(&batch(77, &[150]), PARTITION_ID, 9, time))
-                .unwrap();
+            let stray = stamp_batch_header(&batch(77, &[150]), PARTITION_ID, 9, time);
+            sim.disk().put(log_file(9), &stray).unwrap();
             let (hit, opened) = open_and_check_fault_hit(&sim, Fault::halt().from_nth(nth));
             was_triggered = hit;
             drop(opened);
@@ -117,14 +109,10 @@ fn a_quarantined_segment_does_not_reappear_after_the_log_grows_past_it() {
             sim.disk().lift_all();
             sim.run(async {
                 let log = open(sim.platform(), small_segment_config()).await;
-                for tag in 0..24 {
-                    let bytes = batch(tag, &[60_000]);
-                    model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
-                }
+                model.append_batches(&log, 0..24, &[60_000], Ack::Durable).await;
                 // The durable mark advances within a second.
                 sim.platform().clock().sleep(Duration::from_secs(3)).await;
-                let bytes = batch(24, &[10]);
-                model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+                model.append(&log, batch(24, &[10]), Ack::Durable).await;
             });
             sim.disk().power_cut(seed);
             sim.run(async {

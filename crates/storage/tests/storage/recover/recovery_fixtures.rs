@@ -33,7 +33,7 @@ pub(super) fn write_segment(sim: &Sim, offsets: Range<u64>) {
 }
 
 fn write_file(sim: &Sim, name: &str, bytes: &[u8]) {
-    sim.disk().put(default_location().dir.join(name), bytes).unwrap();
+    sim.disk().put(partition_file(name), bytes).unwrap();
 }
 
 /// Writes a manifest. `starts` has the log's start offset for each of the two slots. The durable
@@ -64,18 +64,14 @@ fn write_bucket_manifest_copy(sim: &Sim, start: u64, segments: &[(u64, u64)]) {
         ..Default::default()
     };
     let segments = segments.iter().map(segment).collect();
-    write_file(
-        sim,
-        MANIFEST_COPY_FILE,
-        &RemoteManifest {
-            incarnation: 3,
-            start,
-            segments,
-            last_timestamp: 200,
-            ..Default::default()
-        }
-        .encode(),
-    );
+    let copy = RemoteManifest {
+        incarnation: 3,
+        start,
+        segments,
+        last_timestamp: 200,
+        ..Default::default()
+    };
+    write_file(sim, MANIFEST_COPY_FILE, &copy.encode());
 }
 
 /// Builds the partition directory for the scenario named `kind`. Most names are comma-separated
@@ -108,7 +104,7 @@ pub(super) fn build_partition_directory(sim: &Sim, kind: &str) -> StartupMode {
             "stray" => write_segment(sim, 9..10),
             "missing" => disk.delete(log_file(2)).unwrap(),
             "never created" => write_manifest(sim, [0, 0], 6, 6),
-            "foreign" => disk.delete(default_location().dir.join(MANIFEST_FILE)).unwrap(),
+            "foreign" => disk.delete(manifest_path()).unwrap(),
             "manifest lost" => write_file(sim, MANIFEST_FILE, &[1; 2 * SLOT_LEN]),
             "trimmed" => write_manifest(sim, [0, 2], 2, 6),
             "swap" => write_file(

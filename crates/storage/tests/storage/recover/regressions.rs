@@ -5,14 +5,6 @@ use corelog_storage::OpenError;
 use super::recovery_fixtures::build_partition_directory;
 use crate::common::*;
 
-/// Simulates several different power cuts, and runs `check` on the recovered log after each.
-fn check_after_power_cuts(sim: &Sim, check: impl AsyncFn(Log)) {
-    for seed in 0..16 {
-        let sim = Sim::from_image(seed, &sim.disk().image_of_power_cut(seed));
-        sim.run(async { check(open(sim.platform(), small_segment_config()).await).await });
-    }
-}
-
 #[test]
 fn a_failed_retry_to_read_consumer_offsets_does_not_reset_them() {
     let sim = Sim::new(1);
@@ -20,9 +12,7 @@ fn a_failed_retry_to_read_consumer_offsets_does_not_reset_them() {
         let log = log_with_messages(&sim, 5).await;
         log.store_offset(consumer(1), 3, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
-        let fail = |code, op| {
-            sim.disk().inject(Fault::fail(code).of(op).on("consumer_offsets").for_ever())
-        };
+        let fail = |code, op| fail_all(&sim, code, op, "consumer_offsets");
         let opens = fail(errno::EMFILE, IoOp::Open);
         let reads = fail(errno::EIO, IoOp::Read);
         let log = open(sim.platform(), small_segment_config()).await;
@@ -48,7 +38,7 @@ fn a_stored_offset_survives_an_earlier_failed_sync_of_its_directory() {
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(1), "the file is visible");
         log.store_offset(consumer(1), 3, Ack::Durable).await.unwrap();
     });
-    check_after_power_cuts(&sim, async |log| {
+    check_after_power_cuts(&sim, 0..16, &small_segment_config(), async |log, _| {
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(3))
     });
 }
@@ -61,7 +51,7 @@ fn a_full_disk_fails_the_open_instead_of_hiding_synced_batches() {
     let sim = Sim::new(1);
     let config = LogConfig { enforce_fsync: true, ..small_segment_config() };
     let model = append_batches_and_kill(&sim, config.clone(), &[100; 3]);
-    let full = sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".log").for_ever());
+    let full = fail_all(&sim, errno::ENOSPC, IoOp::Write, ".log");
     sim.run(async {
         let end = try_open(sim.platform(), config.clone()).await.map(|(log, _)| log.readable_end());
         assert!(matches!(&end, Err(OpenError::Io(error)) if error.is_full()), "{end:?}");
@@ -101,7 +91,7 @@ fn a_tail_that_a_full_disk_cannot_rewrite_is_synced_before_it_is_served() {
         let sim = Sim::new(seed);
         let config = small_segment_config();
         append_batches_and_kill(&sim, config.clone(), &[5_000; 3]);
-        sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".log").for_ever());
+        fail_all(&sim, errno::ENOSPC, IoOp::Write, ".log");
         let readable_end =
             || sim.run(try_open(sim.platform(), config.clone())).unwrap().0.readable_end();
         assert_eq!(readable_end(), 3);
@@ -128,12 +118,9 @@ fn a_segment_is_recreated_if_recovery_failed_to_sync_its_directory_entry() {
                 was_visible |= sim.disk().exists(log_file(6));
                 sim.run(async {
                     let log = open(sim.platform(), small_segment_config()).await;
-                    assert_eq!(
-                        append_and_flush(&log, &batch(6, &[10]), Ack::Durable).await.base_offset,
-                        6
-                    );
+                    assert_eq!(append_one(&log, 6, 10).await, 6);
                 });
-                check_after_power_cuts(&sim, async |log| {
+                check_after_power_cuts(&sim, 0..16, &small_segment_config(), async |log, _| {
                     let got = poll(&log, From::Offset(6), 1, 1).await.map(|got| got.message_count);
                     assert!(matches!(got, Ok(1)), "{kind}, error {code} in sync {nth}: {got:?}");
                 });
@@ -171,7 +158,7 @@ fn transient_read_errors_after_damage_do_not_make_recovery_reuse_offsets() {
                     Ok((log, _)) => log,
                     Err(_) => open(sim.platform(), small_segment_config()).await,
                 };
-                let next = append_and_flush(&log, &batch(3, &[10]), Ack::Durable).await.base_offset;
+                let next = append_one(&log, 3, 10).await;
                 // After a single error, a second read decides, so no offsets are skipped either.
                 if next < 3 || (next > 3 && times == 1) {
                     wrong.push((damaged_byte, nth, times, next));

@@ -18,13 +18,12 @@ fn log_with_unreadable_tail(seed: u64) -> Sim {
         append_and_flush(&log, &batch(2, &[9_000]), Ack::Written).await;
     });
     sim.disk().process_kill(seed);
-    sim.disk()
-        .inject(Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(0))).for_ever());
+    fail_all(&sim, errno::EIO, IoOp::Read, file_name(&log_file(0)));
     sim
 }
 
 fn fail_manifest_writes(sim: &Sim, code: i32) {
-    sim.disk().inject(Fault::fail(code).of(IoOp::Write).on(MANIFEST_FILE).for_ever());
+    fail_all(sim, code, IoOp::Write, MANIFEST_FILE);
 }
 
 /// Opens the log and appends a durable batch while the mark cannot advance. Returns the batch's
@@ -34,7 +33,7 @@ fn try_open_and_append(sim: &Sim) -> Option<u64> {
         let opened = try_open(sim.platform(), LogConfig::default()).await;
         let (log, _) = opened.ok().filter(|(_, report)| !report.read_only)?;
         fail_manifest_writes(sim, errno::ENOSPC);
-        Some(append_and_flush(&log, &batch(3, &[10]), Ack::Durable).await.base_offset)
+        Some(append_one(&log, 3, 10).await)
     })
 }
 
@@ -88,7 +87,7 @@ fn appends_after_skipped_damage_survive_a_damaged_manifest_slot() {
         let sim = log_with_unreadable_tail(slot);
         let offset = try_open_and_append(&sim).unwrap();
         sim.disk().power_cut(slot);
-        sim.disk().flip_bit(default_location().dir.join(MANIFEST_FILE), slot + 20, 1).unwrap();
+        sim.disk().flip_bit(manifest_path(), slot + 20, 1).unwrap();
         assert_reopened_log_serves(&sim, offset);
     }
 }

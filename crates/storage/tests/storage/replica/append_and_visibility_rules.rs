@@ -18,10 +18,8 @@ fn a_replica_stores_only_leader_batches_with_the_next_offset_and_a_later_timesta
             (PARTITION_ID, 2, 1_000, "WrongTimestamp { last: 1000, found: 1000 }"),
             (PARTITION_ID, 2, 1 << 63, "WrongTimestamp { last: 1000, found: 9223372036854775808 }"),
         ] {
-            let error =
-                append_from_leader(&log, &stamp_batch_header(&plain, partition, offset, time))
-                    .await
-                    .unwrap_err();
+            let stamped = stamp_batch_header(&plain, partition, offset, time);
+            let error = append_from_leader(&log, &stamped).await.unwrap_err();
             assert_eq!(format!("{error:?}"), expected);
         }
         let refused = append(&log, &plain, Ack::Appended);
@@ -76,17 +74,12 @@ fn polls_consumer_offsets_and_trims_are_limited_to_the_visible_end() {
 
 #[test]
 fn a_long_poll_ends_when_the_visible_end_moves() {
-    use corelog_io::{Platform, Spawn};
     let sim = Sim::new(1);
     sim.run(async {
         let (log, _) = open_replica(&sim).await;
         append_up_to(&log, 0, 2).await;
         let leader = log.clone();
-        let second = sim.clock().sleep(Duration::from_secs(1));
-        sim.platform().spawn().spawn(async move {
-            second.await;
-            leader.set_visible(1);
-        });
+        spawn_after(&sim, Duration::from_secs(1), async move { leader.set_visible(1) });
         let began = sim.clock().now_us();
         let waiting = PollQuery { max_wait: Duration::from_secs(60), ..query(From::First, 9, 1) };
         assert_eq!(log.poll(waiting).await.unwrap().messages, 1);
@@ -138,10 +131,7 @@ fn a_refused_truncation_or_reset_changes_nothing() {
 
 #[test]
 fn a_truncated_follower_ends_up_with_the_same_files_as_its_leader() {
-    let files = |sim: &Sim| {
-        let paths = sim.disk().files().into_iter().filter(|path| file_name(path) != "manifest");
-        paths.map(|path| (sim.disk().contents(&path).unwrap(), path)).collect::<Vec<_>>()
-    };
+    let files = |sim: &Sim| files_except_manifest(sim.disk());
     for end in (0..=20).step_by(2) {
         let leader = Sim::new(1);
         let follower = Sim::new(2);

@@ -1,7 +1,5 @@
 //! A truncation or reset is interrupted at each of its operations.
 
-use std::cell::Cell;
-
 use corelog_io::sim::Image;
 
 use super::*;
@@ -38,31 +36,21 @@ fn interrupt_at_every_step(cuts: &[Cut], is_linked: bool) {
     let (image, stored) = initial_image_and_log_bytes();
     for cut in cuts.iter().copied() {
         for step in 1.. {
-            let is_done = Cell::new(false);
+            let mut is_done = false;
             for is_power_cut in [false, true] {
                 let sim = Sim::from_image(step, &image);
                 if is_linked {
                     [8, 16].into_iter().for_each(|s| sim.disk().hard_link(log_file(s)).unwrap());
                 }
                 let (log, _) = sim.run(open_replica(&sim));
-                let halt = sim.disk().inject(Fault::halt().from_nth(step));
                 let cutting = async { drop(super::truncate_or_reset(&log, cut).await) };
-                is_done.set(sim.run_until_halt(u64::MAX >> 1, cutting).is_some());
-                sim.disk().lift(halt);
-                match is_power_cut {
-                    true => sim.disk().power_cut(step),
-                    false => sim.disk().process_kill(step),
-                }
+                is_done = run_until_operation(&sim, step, cutting).is_some();
+                crash(&sim, is_power_cut, step);
                 drop(log);
-                check_recovered_log(
-                    &sim,
-                    cut,
-                    is_done.get(),
-                    &stored,
-                    &format!("{cut:?}, step {step}, power {is_power_cut}"),
-                );
+                let context = format!("{cut:?}, step {step}, power {is_power_cut}");
+                check_recovered_log(&sim, cut, is_done, &stored, &context);
             }
-            if is_done.get() {
+            if is_done {
                 assert!(step > 10, "{step} operations");
                 break;
             }
@@ -73,18 +61,15 @@ fn interrupt_at_every_step(cuts: &[Cut], is_linked: bool) {
 /// Asserts that the log is either the requested result or a prefix of the old log, and that new
 /// appends are durable.
 fn check_recovered_log(sim: &Sim, requested: Cut, is_done: bool, stored: &[u8], context: &str) {
+    let (start, end) = expected_start_and_end_offsets(requested);
     let (bounds, kept) = sim.run(async {
         let (log, report) = open_replica(sim).await;
         assert_eq!((&report.damage[..], &report.quarantined[..]), (&[][..], &[][..]), "{context}");
         assert_no_tail_quarantined_as_altered(sim, context);
         let bounds = log.bounds();
-        if (bounds.start, bounds.end) != expected_start_and_end_offsets(requested) {
+        if (bounds.start, bounds.end) != (start, end) {
             assert!(!is_done && bounds.start == START_OFFSET, "{context}: {bounds:?}");
-            assert!(
-                matches!(requested, Cut::Reset(_))
-                    || bounds.end > expected_start_and_end_offsets(requested).1,
-                "{context}"
-            );
+            assert!(matches!(requested, Cut::Reset(_)) || bounds.end > end, "{context}");
         }
         let kept = read_whole_log(&log).await;
         assert!(stored.starts_with(&kept), "{context}");
@@ -99,13 +84,9 @@ fn check_recovered_log(sim: &Sim, requested: Cut, is_done: bool, stored: &[u8], 
         assert_no_tail_quarantined_as_altered(sim, context);
         assert!(read_whole_log(&log).await == kept, "{context}");
         let bounds = truncate_or_reset(&log, requested).await.bounds();
-        assert_eq!(
-            (bounds.start, bounds.end),
-            expected_start_and_end_offsets(requested),
-            "{context}"
-        );
+        assert_eq!((bounds.start, bounds.end), (start, end), "{context}");
     });
-    assert_eq!(segment_offsets(sim)[0], expected_start_and_end_offsets(requested).0, "{context}");
+    assert_eq!(segment_offsets(sim)[0], start, "{context}");
     assert!(sim.disk().files().iter().all(|path| !file_name(path).ends_with("tmp")), "{context}");
 }
 

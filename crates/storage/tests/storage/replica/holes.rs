@@ -69,12 +69,8 @@ fn missing_ranges_at_both_log_ends_are_fetched_in_the_background_after_a_restart
             let log = truncate_or_reset(&open_replica(&sim).await.0, Cut::Reset(10)).await;
             append_up_to(&log, 0, 10 + held).await;
             log.set_visible(40);
-            let log = extend_with_missing_offsets(
-                &extend_with_missing_offsets(&log, u64::MAX, 20).await,
-                4,
-                0,
-            )
-            .await;
+            let log = extend_with_missing_offsets(&log, u64::MAX, 20).await;
+            let log = extend_with_missing_offsets(&log, 4, 0).await;
             let log = extend_with_missing_offsets(&log, 0, 30).await;
             assert!(log.plan_holes(0..30).await.unwrap().is_none());
             let refused = log.plan_holes(0..u64::MAX).await;
@@ -132,7 +128,7 @@ fn missing_offsets_that_a_peer_has_are_served_and_copied_to_the_replica() {
         }))));
         let lost = poll(&log, From::Offset(10), 1, 1).await;
         assert!(matches!(lost, Err(PollError::Corrupt { resume_offset: Some(16), .. })));
-        assert_eq!(poll(&log, From::Offset(17), 1, 1).await.unwrap().next_offset, 18);
+        assert_eq!(poll_one(&log, From::Offset(17)).await.next_offset, 18);
         sleep_secs(&sim, 2).await;
         assert_eq!(missing_offset_ranges(&log).await, [(0, 4), (10, 16), (20, 22)]);
         assert_eq!(log.bounds().last_timestamp, 29_000);
@@ -226,11 +222,9 @@ fn a_refill_that_a_deletion_overtakes_has_not_failed() {
             sleep_secs(&sim, 100).await;
             let is_marked = sim.disk().files().iter().any(|it| file_name(it).ends_with(".damaged"));
             let stats = log.stats();
-            assert_eq!(
-                (stats.repair_errors > 0, is_marked, stats.missing_messages),
-                (start == 0, start == 0, 0),
-                "start {start} after {delay_secs} s"
-            );
+            assert_eq!(stats.repair_errors > 0, start == 0, "start {start} after {delay_secs} s");
+            assert_eq!(is_marked, start == 0, "start {start} after {delay_secs} s");
+            assert_eq!(stats.missing_messages, 0, "start {start} after {delay_secs} s");
         });
     }
 }
@@ -257,10 +251,8 @@ fn a_refill_does_not_wait_for_a_revocable_snapshot_and_revokes_it_only_to_replac
             log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
             sleep_secs(&sim, 5).await;
             let is_refilled = sim.disk().contents(log_file(8)).is_ok_and(|bytes| bytes == intact);
-            assert_eq!(
-                (is_refilled, snapshot.revocation_check()()),
-                (is_revocable, is_file_damaged)
-            );
+            assert_eq!(is_refilled, is_revocable);
+            assert_eq!(snapshot.revocation_check()(), is_file_damaged);
         });
     }
 }

@@ -14,7 +14,7 @@ use crate::common::*;
 const MESSAGES_PER_BATCH: u64 = 2;
 
 async fn open_replica(sim: &Sim) -> (Log, OpenReport) {
-    let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+    let shared = default_shared(sim);
     shared.open_as_replicas();
     Log::open(shared, default_location(), small_segment_config()).await.unwrap()
 }
@@ -23,12 +23,8 @@ async fn open_replica(sim: &Sim) -> (Log, OpenReport) {
 /// Later terms have earlier timestamps.
 fn leader_batch(term: u64, offset: u64) -> Bytes {
     let time = 1_000 * (offset + 1) - term;
-    stamp_batch_header(
-        &batch(term << 32 | offset, &[150_000; MESSAGES_PER_BATCH as usize]),
-        PARTITION_ID,
-        offset,
-        time,
-    )
+    let bytes = batch(term << 32 | offset, &[150_000; MESSAGES_PER_BATCH as usize]);
+    stamp_batch_header(&bytes, PARTITION_ID, offset, time)
 }
 
 pub(crate) async fn append_from_leader(log: &Log, bytes: &Bytes) -> Result<Appended, AppendError> {

@@ -88,7 +88,7 @@ fn a_damaged_or_possibly_diverged_repair_source_is_not_used() {
             match case {
                 "recorded fork" => sim
                     .disk()
-                    .put(default_location().dir.join(Fork { offset, epoch: 1 }.file_name()), &[])
+                    .put(partition_file(Fork { offset, epoch: 1 }.file_name()), &[])
                     .unwrap(),
                 "damaged" => peer.0[1].1.truncate(9_000),
                 _ => {}
@@ -106,7 +106,7 @@ fn a_damaged_or_possibly_diverged_repair_source_is_not_used() {
 #[test]
 fn a_scrub_respects_its_rate_limit_and_replaces_a_lost_manifest() {
     let sim = Sim::new(1);
-    let manifest = default_location().dir.join("manifest");
+    let manifest = manifest_path();
     sim.run(async {
         let model =
             append_batches_and_close(sim.platform(), small_segment_config(), &[300_000; 10]).await;
@@ -123,7 +123,7 @@ fn a_scrub_respects_its_rate_limit_and_replaces_a_lost_manifest() {
 #[test]
 fn a_scrub_rewrites_damaged_consumer_offsets() {
     let sim = Sim::new(1);
-    let file = default_location().dir.join("consumer_offsets");
+    let file = partition_file("consumer_offsets");
     sim.run(async {
         append_batches_and_close(sim.platform(), small_segment_config(), &[1_000; 3]).await;
         let log = open(sim.platform(), small_segment_config()).await;
@@ -131,13 +131,8 @@ fn a_scrub_rewrites_damaged_consumer_offsets() {
             log.store_offset(consumer(1), offset, Ack::Durable).await.unwrap();
         }
         sim.disk().flip_bit(&file, 4_096 + 50, 0).unwrap();
-        assert_eq!(
-            [
-                scrub_and_count_damaged_and_repaired(&log, u64::MAX).await,
-                scrub_and_count_damaged_and_repaired(&log, u64::MAX).await
-            ],
-            [(1, 1), (0, 0)]
-        );
+        assert_eq!(scrub_and_count_damaged_and_repaired(&log, u64::MAX).await, (1, 1));
+        assert_eq!(scrub_and_count_damaged_and_repaired(&log, u64::MAX).await, (0, 0));
         log.close().await.unwrap();
         let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(1));

@@ -12,12 +12,13 @@ use crate::common::*;
 /// Opens a log and appends `count` batches of three messages. A segment holds 54 messages.
 async fn log_with_batches(sim: &Sim, count: u64, ack: Ack) -> (Log, LogModel) {
     let log = open(sim.platform(), small_segment_config()).await;
-    let mut model = LogModel::default();
-    for tag in 0..count {
-        let bytes = batch(tag, &[20_000; 3]);
-        model.push(bytes.clone(), append_and_flush(&log, &bytes, ack).await);
-    }
+    let model = append_batches(&log, 0..count, &[20_000; 3], ack).await;
     (log, model)
+}
+
+fn current_partition_manifest(sim: &Sim) -> PartitionManifest {
+    let slots = sim.disk().contents(manifest_path()).unwrap();
+    PartitionManifest::pick(&slots[..SLOT_LEN], &slots[SLOT_LEN..]).unwrap().unwrap().0
 }
 
 fn assert_visible_after_power_cut(sim: &Sim, offsets: Range<u64>) {
@@ -43,11 +44,8 @@ fn every_kind_of_poll_begins_at_a_start_inside_a_batch() {
                 assert!(log.poll_memory(query).is_none_or(|it| it.first_offset == Some(start)));
                 for max_wait in [Duration::ZERO, Duration::from_secs(1)] {
                     query.max_wait = max_wait;
-                    assert_eq!(
-                        log.poll(query).await.unwrap().first_offset,
-                        Some(start),
-                        "{from:?}"
-                    );
+                    let polled = log.poll(query).await.unwrap();
+                    assert_eq!(polled.first_offset, Some(start), "{from:?}");
                 }
             }
             assert_eq!(segment_offsets(&sim), segments);
@@ -78,14 +76,10 @@ fn a_crash_at_any_step_leaves_the_old_or_the_new_start() {
             for is_power_cut in [false, true] {
                 let sim = Sim::new(step);
                 let (log, _) = sim.run(log_with_batches(&sim, 20, Ack::Durable));
-                let halt = sim.disk().inject(Fault::halt().from_nth(step));
-                let done = sim.run_until_halt(1 << 24, async { log.delete_before(offset).await });
-                sim.disk().lift(halt);
+                let done =
+                    run_until_operation(&sim, step, async { log.delete_before(offset).await });
                 drop(log);
-                match is_power_cut {
-                    true => sim.disk().power_cut(step),
-                    false => sim.disk().process_kill(step),
-                }
+                crash(&sim, is_power_cut, step);
                 let start = sim.run(async {
                     let (log, report) =
                         try_open(sim.platform(), small_segment_config()).await.unwrap();
@@ -191,8 +185,7 @@ fn an_active_segment_whose_roll_has_failed_is_deleted_later() {
         let sim = Sim::new(1);
         let log = sim.run(async {
             let (log, _) = log_with_batches(&sim, 20, Ack::Durable).await;
-            let fault = Fault::fail(errno::EMFILE).of(IoOp::Open).on(file_name(&log_file(60)));
-            sim.disk().inject(fault.for_ever());
+            fail_all(&sim, errno::EMFILE, IoOp::Open, file_name(&log_file(60)));
             assert_eq!(log.delete_before(60).await.unwrap().segments, 1);
             sim.clock().sleep(Duration::from_secs(5)).await;
             assert_eq!(segment_offsets(&sim), [54]);
@@ -231,11 +224,7 @@ fn a_recovery_that_cannot_write_reports_no_start_that_a_power_cut_can_undo() {
                     true => log.delete_before(4).await.unwrap_err(),
                     false => log.trim(54).await.unwrap_err(),
                 };
-                let slots =
-                    sim.disk().contents(default_location().dir.join(MANIFEST_FILE)).unwrap();
-                let (newer, _) = PartitionManifest::pick(&slots[..SLOT_LEN], &slots[SLOT_LEN..])
-                    .unwrap()
-                    .unwrap();
+                let newer = current_partition_manifest(&sim);
                 let shows_trim = newer.visible_start.max(newer.tiered.log_start) > 0;
                 readable_failed_writes += u64::from(shows_trim && seed % 2 == 0);
             });
@@ -287,7 +276,7 @@ fn only_the_loss_of_both_manifest_slots_shows_deleted_messages_again() {
         });
         sim.disk().process_kill(1);
         for slot in damaged_slots {
-            let path = default_location().dir.join(MANIFEST_FILE);
+            let path = manifest_path();
             sim.disk().flip_bit(path, (slot * SLOT_LEN + 40) as u64, 0).unwrap();
         }
         assert_visible_after_power_cut(&sim, start..60);
@@ -302,20 +291,15 @@ fn start_after_appending_below_the_stored_one() -> u64 {
         log_with_batches(&sim, 2, Ack::Durable).await;
     });
     sim.disk().process_kill(1);
-    let path = default_location().dir.join(MANIFEST_FILE);
-    let slots = sim.disk().contents(&path).unwrap();
-    let (stored, _) =
-        PartitionManifest::pick(&slots[..SLOT_LEN], &slots[SLOT_LEN..]).unwrap().unwrap();
-    sim.disk().put(&path, &PartitionManifest::new(stored.tiered, 8).encode().repeat(2)).unwrap();
+    let stored = PartitionManifest::new(current_partition_manifest(&sim).tiered, 8);
+    sim.disk().put(manifest_path(), &stored.encode().repeat(2)).unwrap();
     sim.run(async {
         let log = open(sim.platform(), small_segment_config()).await;
         append_and_flush(&log, &batch(2, &[100; 3]), Ack::Durable).await;
         assert_visible_offsets(&log, 6..9).await;
     });
     sim.disk().power_cut(1);
-    sim.run(async {
-        open(sim.platform(), small_segment_config()).await.visible_watermarks().start()
-    })
+    sim.run(open(sim.platform(), small_segment_config())).visible_watermarks().start()
 }
 
 #[test]

@@ -10,9 +10,7 @@ fn retention_deletes_nothing_between_the_plan_and_the_truncation() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), small_segment_config()).await;
-        for tag in 0..6 {
-            append_and_flush(&log, &batch(tag, &[200_000; 3]), Ack::Durable).await;
-        }
+        append_batches(&log, 0..6, &[200_000; 3], Ack::Durable).await;
         let plan = log.plan_new_end(NewEnd::Truncate(2)).await.unwrap().unwrap();
         let rule = Retention { sealed_bytes: Some(1), ..Retention::default() };
         assert_eq!(log.retain(rule).await.unwrap().segments, 0);
@@ -23,7 +21,7 @@ fn retention_deletes_nothing_between_the_plan_and_the_truncation() {
 #[test]
 fn a_log_that_was_once_tiered_is_not_truncated() {
     let sim = Sim::new(2);
-    sim.run(append_batches_and_close(sim.platform(), small_segment_config(), &[10, 20]));
+    write_closed_log(&sim, small_segment_config(), &[10, 20]);
     let location = default_location();
     let copy = RemoteManifest { incarnation: location.incarnation, ..RemoteManifest::default() };
     sim.disk().put(location.dir.join(MANIFEST_COPY_FILE), &copy.encode()).unwrap();
@@ -42,9 +40,7 @@ fn a_segment_whose_removal_was_not_synced_does_not_return() {
         let sim = Sim::new(seed);
         let end = sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
-            for tag in 0..3 {
-                append_and_flush(&log, &batch(tag, &[200_000; 3]), Ack::Durable).await;
-            }
+            append_batches(&log, 0..3, &[200_000; 3], Ack::Durable).await;
             let plan = log.plan_new_end(NewEnd::Truncate(3)).await.unwrap().unwrap();
             let fail = || Fault::fail(errno::EIO);
             sim.disk().inject(fail().of(IoOp::SyncDir).from_nth(nth_sync));

@@ -1,17 +1,11 @@
 //! Rolling by age, size limits, consumers that block retention, and clock steps.
 
-use corelog_storage::{Policy, Retention};
+use corelog_storage::Retention;
 
 use crate::common::*;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const ONE_HOUR_EXPIRY: Retention = Retention { expiry: Some(HOUR), sealed_bytes: None };
-
-fn set_policy_with(log: &Log, change: impl FnOnce(&mut Policy)) {
-    let mut policy = Policy::default();
-    change(&mut policy);
-    log.set_policy(policy);
-}
 
 async fn run_retention_passes(sim: &Sim, log: &Log) {
     for _ in 0..3 {
@@ -34,7 +28,7 @@ fn an_idle_log_expires_completely_and_keeps_its_next_offset() {
         assert_eq!(poll(&log, From::First, 9, 1).await.unwrap().message_count, 0);
         log.close().await.unwrap();
         let log = open(sim.platform(), small_segment_config()).await;
-        assert_eq!(append_and_flush(&log, &batch(1, &[1]), Ack::Durable).await.base_offset, 5);
+        assert_eq!(append_one(&log, 1, 1).await, 5);
     });
 }
 
@@ -66,10 +60,9 @@ fn a_lagging_consumer_blocks_retention_until_the_policy_ignores_consumer_offsets
         sim.clock().sleep(HOUR).await;
         run_retention_passes(&sim, &log).await;
         let hold = log.stats().retention_hold.unwrap();
-        assert_eq!(
-            (hold.consumer, hold.offset, hold.bytes),
-            (consumer(9), Some(1), log.stats().bytes)
-        );
+        assert_eq!(hold.consumer, consumer(9));
+        assert_eq!(hold.offset, Some(1));
+        assert_eq!(hold.bytes, log.stats().bytes);
         set_policy_with(&log, |policy| policy.ignore_consumers = true);
         run_retention_passes(&sim, &log).await;
         assert_eq!((segment_offsets(&sim), log.stats().retention_hold), (vec![5], None));
@@ -83,7 +76,7 @@ fn the_durable_offsets_policy_writes_consumer_offsets_before_acknowledging_them(
         let log = log_with_messages(&sim, 5).await;
         set_policy_with(&log, |policy| policy.durable_offsets = true);
         log.store_offset(consumer(1), 3, Ack::Appended).await.unwrap();
-        assert!(sim.disk().exists(default_location().dir.join("consumer_offsets")));
+        assert!(sim.disk().exists(partition_file("consumer_offsets")));
     });
 }
 
@@ -92,9 +85,9 @@ fn a_clock_jump_affects_only_the_partition_written_during_it() {
     const YEAR_US: i64 = 365 * 86_400_000_000;
     let sim = Sim::new(5);
     sim.run(async {
-        let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+        let shared = default_shared(&sim);
         let stamp = async |place| {
-            let (log, _) = Log::open(shared.clone(), place, small_segment_config()).await.unwrap();
+            let log = open_at(&shared, place, small_segment_config()).await;
             let appended = append_and_flush(&log, &batch(1, &[1]), Ack::Durable).await;
             log.close().await.unwrap();
             appended.base_timestamp
@@ -102,10 +95,8 @@ fn a_clock_jump_affects_only_the_partition_written_during_it() {
         sim.clock().step(YEAR_US);
         let ahead = stamp(default_location()).await;
         sim.clock().step(-YEAR_US);
-        assert!(
-            stamp(Location { dir: "/other".into(), ..default_location() }).await
-                <= sim.clock().now_us()
-        );
+        let other = stamp(Location { dir: "/other".into(), ..default_location() }).await;
+        assert!(other <= sim.clock().now_us());
         assert!(stamp(default_location()).await > ahead);
     });
 }
@@ -118,9 +109,7 @@ fn segments_grow_with_the_log_also_after_a_restart_and_shrink_after_a_trim() {
         set_policy_with(log, |policy| policy.first_segment_bytes = Some(16 << 10));
         let known = log.sealed_segments().await.len();
         let payload = 4096 - batch(0, &[1]).len() + 1;
-        for tag in 0..batches {
-            append_and_flush(log, &batch(tag, &[payload]), Ack::Appended).await;
-        }
+        append_batches(log, 0..batches, &[payload], Ack::Appended).await;
         Vec::from_iter(
             log.sealed_segments().await[known..].iter().map(|it| it.bytes.unwrap() >> 10),
         )

@@ -2,22 +2,14 @@
 //! Also tests how much disk space a log uses.
 
 use crate::common::*;
-use corelog_format::{BatchBuilder, Message};
+use corelog_format::Message;
 use corelog_io::align_up;
-use corelog_storage::{MANIFEST_FILE, Partition, Retention, RetentionWait};
+use corelog_storage::{Retention, RetentionWait};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
 fn age_based_retention(expiry: Duration) -> Retention {
     Retention { expiry: Some(expiry), ..Retention::default() }
-}
-
-/// Appends `count` batches. 18 of them fill a segment.
-async fn append_batches(log: &Log, model: &mut LogModel, count: u64) {
-    for _ in 0..count {
-        let bytes = batch(model.end_offset(), &[60_000]);
-        model.push(bytes.clone(), append_and_flush(log, &bytes, Ack::Durable).await);
-    }
 }
 
 /// Repeats retention passes, as a shard's retention task does, until one deletes nothing. Returns
@@ -32,13 +24,16 @@ async fn run_retention_to_completion(log: &Log, rule: Retention) -> usize {
     }
 }
 
+/// Deletes the segments that are older than `expiry`, and returns their number.
+async fn expire(log: &Log, expiry: Duration) -> usize {
+    run_retention_to_completion(log, age_based_retention(expiry)).await
+}
+
 #[test]
 fn segments_created_since_opening_expire_by_age() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        let mut model = LogModel::default();
-        append_batches(&log, &mut model, 100).await;
+        let (log, mut model) = filled_log(&sim, 100).await;
         let segments = segment_offsets(&sim);
         assert_eq!(segments.len(), 6);
         // The age limit can be tested to the microsecond: segments sealed since the log was opened
@@ -47,30 +42,18 @@ fn segments_created_since_opening_expire_by_age() {
         sim.clock().sleep(Duration::from_secs(60)).await;
         let age = Duration::from_micros(sim.clock().now_us() - first.last_timestamp);
         let tick = Duration::from_micros(1);
-        assert_eq!(
-            log.retain(age_based_retention(age + tick)).await.unwrap().segments,
-            0,
-            "not yet"
-        );
+        let trimmed = log.retain(age_based_retention(age + tick)).await.unwrap();
+        assert_eq!(trimmed.segments, 0, "not yet");
         assert_eq!(log.retain(age_based_retention(age)).await.unwrap().segments, 1, "at the limit");
         // The age limit can change between passes.
-        assert_eq!(run_retention_to_completion(&log, age_based_retention(HOUR)).await, 0);
-        assert_eq!(
-            run_retention_to_completion(&log, age_based_retention(Duration::from_secs(50))).await,
-            4
-        );
+        assert_eq!(expire(&log, HOUR).await, 0);
+        assert_eq!(expire(&log, Duration::from_secs(50)).await, 4);
         assert_eq!(segment_offsets(&sim), segments[5..], "the active one stays");
         // Segments that are created later expire too.
-        append_batches(&log, &mut model, 40).await;
-        assert_eq!(
-            run_retention_to_completion(&log, age_based_retention(Duration::from_secs(50))).await,
-            0
-        );
+        model.fill(&log, 40).await;
+        assert_eq!(expire(&log, Duration::from_secs(50)).await, 0);
         sim.clock().sleep(Duration::from_secs(51)).await;
-        assert_eq!(
-            run_retention_to_completion(&log, age_based_retention(Duration::from_secs(50))).await,
-            2
-        );
+        assert_eq!(expire(&log, Duration::from_secs(50)).await, 2);
         assert_eq!(segment_offsets(&sim).len(), 1);
     });
 }
@@ -85,17 +68,14 @@ fn the_active_segment_is_deleted_only_after_it_is_sealed() {
         for _ in 0..3 {
             sim.clock().sleep(HOUR).await;
             assert_eq!(run_retention_to_completion(&log, rule).await, 0);
-            let got = poll(&log, From::First, 1, 1).await.unwrap();
+            let got = poll_one(&log, From::First).await;
             assert_eq!(got.batches()[0].header().base_timestamp, first.base_timestamp);
         }
         append_and_flush(&log, &batch(2, &[1 << 20]), Ack::Durable).await;
         append_and_flush(&log, &batch(3, &[10]), Ack::Durable).await;
         sim.clock().sleep(HOUR).await;
-        assert_eq!(
-            run_retention_to_completion(&log, rule).await,
-            1,
-            "it was sealed, and with it the first message"
-        );
+        let deleted = run_retention_to_completion(&log, rule).await;
+        assert_eq!(deleted, 1, "it was sealed, and with it the first message");
         assert_eq!(poll(&log, From::First, 9, 1).await.unwrap().next_offset, 3);
         log.close().await.unwrap();
     });
@@ -110,9 +90,7 @@ fn a_retention_pass_deletes_at_most_sixteen_segments() {
         let sim = Sim::new(9);
         sim.run(async {
             let log = open(sim.platform(), small_segment_config()).await;
-            for tag in 0..41 {
-                append_and_flush(&log, &batch(tag, &[1 << 20]), Ack::Durable).await;
-            }
+            append_batches(&log, 0..41, &[1 << 20], Ack::Durable).await;
             sim.clock().sleep(HOUR).await;
             assert_eq!(segment_offsets(&sim).len(), 41, "each batch has a segment");
             for dropped in [16, 16, 8 - left, 0] {
@@ -134,30 +112,20 @@ fn producer_timestamps_do_not_affect_retention() {
         let now = sim.clock().now_us();
         let claims = [now + 10 * 365 * 86_400_000_000, now / 1_000_000, now / 1_000, 0, u64::MAX];
         for round in 0..90 {
-            let mut builder = BatchBuilder::new();
             let payload = [round; 60_000];
-            let message = Message::new(&payload).id(1);
-            builder.push(message.origin_timestamp(claims[usize::from(round) % 5])).unwrap();
-            let bytes: Bytes = builder.finish().unwrap().into();
+            let claim = claims[usize::from(round) % 5];
+            let bytes = batch_of(Message::new(&payload).id(1).origin_timestamp(claim));
             append_and_flush(&log, &bytes, Ack::Durable).await;
         }
         let sealed = segment_offsets(&sim).len() - 1;
         assert!(sealed >= 4);
         sim.clock().sleep(HOUR - Duration::from_secs(60)).await;
-        assert_eq!(
-            run_retention_to_completion(&log, age_based_retention(HOUR)).await,
-            0,
-            "a minute is left"
-        );
+        assert_eq!(expire(&log, HOUR).await, 0, "a minute is left");
         log.close().await.unwrap();
         let log = open(sim.platform(), small_segment_config()).await;
-        assert_eq!(
-            run_retention_to_completion(&log, age_based_retention(HOUR)).await,
-            0,
-            "read from the files, too"
-        );
+        assert_eq!(expire(&log, HOUR).await, 0, "read from the files, too");
         sim.clock().sleep(Duration::from_secs(61)).await;
-        assert_eq!(run_retention_to_completion(&log, age_based_retention(HOUR)).await, sealed);
+        assert_eq!(expire(&log, HOUR).await, sealed);
     });
 }
 
@@ -166,11 +134,7 @@ fn zeros_in_an_index_do_not_make_segments_expire_early() {
     for entries in [1, 2, 170, 171, 1_000] {
         for keeps in [true, false] {
             let sim = Sim::new(4);
-            let model = sim.run(append_batches_and_close(
-                sim.platform(),
-                small_segment_config(),
-                &[60_000; 80],
-            ));
+            let model = write_closed_log(&sim, small_segment_config(), &[60_000; 80]);
             for first in segment_offsets(&sim) {
                 let mut bytes = sim.disk().contents(index_file(first)).unwrap();
                 bytes.truncate(if keeps { bytes.len() } else { 0 });
@@ -180,19 +144,10 @@ fn zeros_in_an_index_do_not_make_segments_expire_early() {
             sim.run(async {
                 let log = open(sim.platform(), small_segment_config()).await;
                 sim.clock().sleep(HOUR).await;
-                let day = age_based_retention(24 * HOUR);
-                assert_eq!(
-                    run_retention_to_completion(&log, day).await,
-                    0,
-                    "{entries} zeros, {keeps}"
-                );
+                assert_eq!(expire(&log, 24 * HOUR).await, 0, "{entries} zeros, {keeps}");
                 model.assert_matches(&log, &mut Rng::new(4)).await;
                 sim.clock().sleep(24 * HOUR).await;
-                assert_eq!(
-                    run_retention_to_completion(&log, day).await,
-                    4,
-                    "{entries} zeros, {keeps}: a day later"
-                );
+                assert_eq!(expire(&log, 24 * HOUR).await, 4, "{entries} zeros, {keeps}");
             });
         }
     }
@@ -203,20 +158,15 @@ fn zeros_in_an_index_do_not_make_segments_expire_early() {
 fn damaged_or_unreadable_segments_do_not_block_retention() {
     for by_age in [false, true] {
         let sim = Sim::new(5);
-        let model = sim.run(append_batches_and_close(
-            sim.platform(),
-            small_segment_config(),
-            &[60_000; 200],
-        ));
+        let model = write_closed_log(&sim, small_segment_config(), &[60_000; 200]);
         let segments = segment_offsets(&sim);
         assert!(segments.len() > 8);
         sim.disk().truncate(log_file(segments[2]), 0).unwrap();
         sim.disk().truncate(log_file(segments[3]), 100).unwrap();
         let unreadable = file_name(&log_file(segments[5]));
-        let fault = Fault::fail(errno::EACCES).of(IoOp::Open).on(&unreadable);
-        sim.disk().inject(fault.for_ever());
+        fail_all(&sim, errno::EACCES, IoOp::Open, &unreadable);
         sim.run(async {
-            let (log, _) = try_open(sim.platform(), small_segment_config()).await.unwrap();
+            let log = open(sim.platform(), small_segment_config()).await;
             // A poll of such a segment reports the problem.
             for damaged in [2, 3] {
                 let got = poll(&log, From::Offset(segments[damaged]), 1, 1).await;
@@ -243,14 +193,10 @@ fn damaged_or_unreadable_segments_do_not_block_retention() {
                 false => assert!(dropped > 5 && bytes <= 2_500_000, "{dropped}: {bytes} bytes"),
             }
             assert_eq!(log.watermarks().start(), left[0]);
-            let got = poll(&log, From::Offset(0), 1, 1).await.unwrap();
-            assert_eq!(
-                got.batches()[0].first_offset(),
-                left[0],
-                "the damaged segments are deleted"
-            );
-            let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
-            assert_eq!(appended.base_offset, model.end_offset());
+            let got = poll_one(&log, From::Offset(0)).await;
+            let first = got.batches()[0].first_offset();
+            assert_eq!(first, left[0], "the damaged segments are deleted");
+            assert_eq!(append_one(&log, 1, 10).await, model.end_offset());
         });
     }
 }
@@ -266,7 +212,7 @@ fn an_expired_log_keeps_its_next_offset_even_without_index_or_manifest() {
                 let log = open(sim.platform(), small_segment_config()).await;
                 let mut model = LogModel::default();
                 while segment_offsets(&sim).len() < 4 {
-                    append_batches(&log, &mut model, 1).await;
+                    model.fill(&log, 1).await;
                 }
                 if empty {
                     append_and_flush(&log, &batch(9, &[1 << 20]), Ack::Durable).await;
@@ -277,18 +223,14 @@ fn an_expired_log_keeps_its_next_offset_even_without_index_or_manifest() {
                     sim.disk().set_capacity(u64::MAX);
                 }
                 sim.clock().sleep(HOUR).await;
-                run_retention_to_completion(&log, age_based_retention(Duration::from_secs(1)))
-                    .await;
+                expire(&log, Duration::from_secs(1)).await;
                 let marks = log.watermarks();
                 assert_eq!(marks.appended() - marks.start(), u64::from(!empty));
                 assert_eq!(segment_offsets(&sim), [marks.start()]);
                 marks.appended()
             });
             for (round, is_power_cut) in [false, true, false].into_iter().enumerate() {
-                match is_power_cut {
-                    true => sim.disk().power_cut(round as u64),
-                    false => sim.disk().process_kill(round as u64),
-                }
+                crash(&sim, is_power_cut, round as u64);
                 for path in sim.disk().files() {
                     let is_lost = |part: &&str| file_name(&path).contains(part);
                     if lost.iter().any(is_lost) {
@@ -299,15 +241,14 @@ fn an_expired_log_keeps_its_next_offset_even_without_index_or_manifest() {
                     let log = open(sim.platform(), small_segment_config()).await;
                     let context = format!("empty {empty}, without {lost:?}, round {round}");
                     assert_eq!(log.watermarks().appended(), next, "{context}");
-                    let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
-                    assert_eq!(appended.base_offset, next, "{context}");
+                    assert_eq!(append_one(&log, 1, 10).await, next, "{context}");
                     next += 1;
                     if round == 1 {
                         log.close().await.unwrap();
                     }
                 });
             }
-            assert!(sim.disk().exists(default_location().dir.join(MANIFEST_FILE)));
+            assert!(sim.disk().exists(manifest_path()));
         }
     }
 }
@@ -334,7 +275,7 @@ fn preallocation_is_bounded_by_the_segment_size() {
                 assert!(!preallocate_segments || len >= config.segment_bytes, "{len} bytes");
                 for first in sealed {
                     let file = sim.disk().contents(log_file(*first)).unwrap();
-                    let rest = file.len() as u64 - end_of_last_batch(&file);
+                    let rest = file.len() as u64 - end_of_batches(&file).0;
                     assert_eq!(rest, 0, "a sealed file holds its batches and nothing else");
                 }
             }
@@ -345,29 +286,12 @@ fn preallocation_is_bounded_by_the_segment_size() {
     check_disk_usage_of_idle_partitions();
 }
 
-fn end_of_last_batch(file: &[u8]) -> u64 {
-    let steps = corelog_format::scan(file, 0, corelog_format::Expect::default());
-    let end = steps.filter_map(|step| match step {
-        corelog_format::Step::Batch { at, batch, .. } => Some(at + batch.bytes().len() as u64),
-        _ => None,
-    });
-    end.last().unwrap_or(0)
-}
-
 /// Asserts that a new partition uses disk space only for its manifest, and that a small append adds
 /// only the first preallocation step.
 fn check_disk_usage_of_idle_partitions() {
     let sim = Sim::new(8);
     sim.run(async {
-        let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-        let mut all = Vec::new();
-        for partition in 0..1_000_u32 {
-            let dir = default_location().dir.with_file_name(partition.to_string());
-            let place = Location { dir, partition_id: partition, ..default_location() };
-            let opened = Partition::open(shared.clone(), place, LogConfig::default()).await;
-            let (log, _): (Log, _) = opened.unwrap();
-            all.push(log);
-        }
+        let all = open_partitions(&default_shared(&sim), 1_000, &LogConfig::default()).await;
         let used = sim.disk().used();
         assert!(used <= 1_000 * 8_192, "{used} bytes for a thousand manifests");
         for log in &all {
@@ -376,9 +300,7 @@ fn check_disk_usage_of_idle_partitions() {
         let used = sim.disk().used();
         // Per partition: 64 KiB preallocated, one block for the batch, and the manifest.
         assert!(used <= 1_000 * ((64 << 10) + 4_096 + 8_192), "{used} bytes");
-        for log in &all {
-            log.close().await.unwrap();
-        }
+        close_all(&all).await;
         // Per partition: one block for the log, one for the index, and two for the manifest.
         assert!(sim.disk().used() <= 1_000 * 4 * 4_096, "{} bytes", sim.disk().used());
     });
@@ -388,10 +310,7 @@ fn check_disk_usage_of_idle_partitions() {
 fn retention_deletes_old_or_excess_segments_only_after_they_are_consumed() {
     let sim = Sim::new(12);
     sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        for tag in 0..100 {
-            append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
-        }
+        let (log, _) = filled_log(&sim, 100).await;
         let segments = segment_offsets(&sim);
         assert!(segments.len() >= 5, "{segments:?}");
         let by_size = Retention { sealed_bytes: Some(3 << 20), ..Retention::default() };
@@ -414,16 +333,14 @@ fn retention_deletes_old_or_excess_segments_only_after_they_are_consumed() {
         assert!(log.retain(by_age).await.unwrap().segments > 0);
         assert_eq!(segment_offsets(&sim).len(), 1, "the active one always stays");
         assert_eq!(log.retain(Retention::default()).await.unwrap().segments, 0);
-        assert_eq!(append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await.base_offset, 100);
+        assert_eq!(append_one(&log, 1, 10).await, 100);
         log.close().await.unwrap();
     });
 }
 
 /// Writes three sealed segments and an active one, and opens the log again, with none measured.
 async fn reopened_log_with_three_sealed_segments(sim: &Sim) -> (Log, LogModel) {
-    let log = open(sim.platform(), small_segment_config()).await;
-    let mut model = LogModel::default();
-    append_batches(&log, &mut model, 56).await;
+    let (log, model) = filled_log(sim, 56).await;
     log.close().await.unwrap();
     assert_eq!(segment_offsets(sim).len(), 4);
     (open(sim.platform(), small_segment_config()).await, model)
@@ -443,8 +360,8 @@ fn a_segment_whose_end_is_lost_expires_with_the_next_readable_batch_while_append
             }
             for expired in [0, 3] {
                 sim.clock().sleep(HOUR * 2 / 3).await;
-                append_batches(&log, &mut model, 1).await;
-                let deleted = run_retention_to_completion(&log, age_based_retention(HOUR)).await;
+                model.fill(&log, 1).await;
+                let deleted = expire(&log, HOUR).await;
                 assert_eq!((deleted, log.retention_wait()), (expired, None), "{damaged:?}");
             }
         });
@@ -457,12 +374,12 @@ fn retention_reports_a_fault_while_the_age_of_the_oldest_segment_is_unknown() {
     sim.run(async {
         let (log, mut model) = reopened_log_with_three_sealed_segments(&sim).await;
         sim.clock().sleep(2 * HOUR).await;
-        append_batches(&log, &mut model, 1).await;
-        sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log").for_ever());
-        let deleted = run_retention_to_completion(&log, age_based_retention(HOUR)).await;
+        model.fill(&log, 1).await;
+        fail_all(&sim, errno::EIO, IoOp::Read, ".log");
+        let deleted = expire(&log, HOUR).await;
         assert_eq!((deleted, log.retention_wait()), (0, Some(RetentionWait::Fault)));
         sim.disk().lift_all();
-        let deleted = run_retention_to_completion(&log, age_based_retention(HOUR)).await;
+        let deleted = expire(&log, HOUR).await;
         assert_eq!((deleted, log.retention_wait()), (3, None));
     });
 }

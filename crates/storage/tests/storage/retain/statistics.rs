@@ -3,21 +3,19 @@
 use crate::common::*;
 use corelog_storage::LogSize;
 
-/// Returns the expected segment count, bytes, messages and last offset for the batches from index
-/// `first_kept_batch` on.
-fn expected_sizes_and_last_offset(
-    sim: &Sim,
-    model: &LogModel,
-    first_kept_batch: usize,
-) -> (usize, u64, u64, Option<u64>) {
+/// The segment count, bytes, messages and last offset of a log.
+type Sizes = (usize, u64, u64, Option<u64>);
+
+/// Returns the sizes for the batches from index `first_kept_batch` on.
+fn expected_sizes(sim: &Sim, model: &LogModel, first_kept_batch: usize) -> Sizes {
     let kept = &model.batches[first_kept_batch..];
     let bytes = kept.iter().map(|(bytes, _)| bytes.len() as u64).sum();
     let messages = kept.iter().map(|(_, appended)| u64::from(appended.message_count)).sum();
     (segment_offsets(sim).len(), bytes, messages, model.end_offset().checked_sub(1))
 }
 
-fn reported_sizes_and_last_offset(figures: LogSize) -> (usize, u64, u64, Option<u64>) {
-    let LogSize { segments, bytes, messages, last_offset, .. } = figures;
+async fn reported_sizes(log: &Log) -> Sizes {
+    let LogSize { segments, bytes, messages, last_offset, .. } = log.figures().await;
     (segments, bytes, messages, last_offset)
 }
 
@@ -27,37 +25,25 @@ fn segment_byte_and_message_counts_are_correct_after_appends_rolls_trims_and_reo
     sim.run(async {
         let log = open(sim.platform(), small_segment_config()).await;
         let mut model = LogModel::default();
-        assert_eq!(reported_sizes_and_last_offset(log.figures().await), (1, 0, 0, None));
+        assert_eq!(reported_sizes(&log).await, (1, 0, 0, None));
         for _ in 0..45 {
-            let bytes = batch(model.end_offset(), &[30_000, 30_000]);
-            let appended = append_and_flush(&log, &bytes, Ack::Appended).await;
-            model.push(bytes, appended);
+            model.append(&log, batch(model.end_offset(), &[30_000, 30_000]), Ack::Appended).await;
             // Ignore the segment count: it may be off by one while a roll is in progress.
-            let (_, bytes, messages, last) = reported_sizes_and_last_offset(log.figures().await);
-            let (_, want_bytes, want_messages, want_last) =
-                expected_sizes_and_last_offset(&sim, &model, 0);
+            let (_, bytes, messages, last) = reported_sizes(&log).await;
+            let (_, want_bytes, want_messages, want_last) = expected_sizes(&sim, &model, 0);
             assert_eq!((bytes, messages, last), (want_bytes, want_messages, want_last));
         }
         log.flush(Ack::Durable).await.unwrap();
-        assert_eq!(
-            reported_sizes_and_last_offset(log.figures().await),
-            expected_sizes_and_last_offset(&sim, &model, 0)
-        );
+        assert_eq!(reported_sizes(&log).await, expected_sizes(&sim, &model, 0));
         log.close().await.unwrap();
 
         let log = open(sim.platform(), small_segment_config()).await;
-        assert_eq!(
-            reported_sizes_and_last_offset(log.figures().await),
-            expected_sizes_and_last_offset(&sim, &model, 0)
-        );
+        assert_eq!(reported_sizes(&log).await, expected_sizes(&sim, &model, 0));
         let segments = segment_offsets(&sim);
         assert_eq!(segments.len(), 3);
         let trimmed = log.trim(segments[1]).await.unwrap();
         let first = model.batches.iter().position(|(_, a)| a.base_offset == trimmed.start);
-        assert_eq!(
-            reported_sizes_and_last_offset(log.figures().await),
-            expected_sizes_and_last_offset(&sim, &model, first.unwrap())
-        );
+        assert_eq!(reported_sizes(&log).await, expected_sizes(&sim, &model, first.unwrap()));
         assert_eq!(segment_offsets(&sim), segments[1..]);
         log.close().await.unwrap();
     });
@@ -76,10 +62,10 @@ fn messages_that_polls_cannot_see_yet_are_not_counted() {
         let marks = log.watermarks();
         assert_eq!((marks.durable(), marks.appended()), (2, 4));
         let len = 2 * bytes.len() as u64;
-        assert_eq!(reported_sizes_and_last_offset(log.figures().await), (1, len, 2, Some(1)));
+        assert_eq!(reported_sizes(&log).await, (1, len, 2, Some(1)));
         log.flush(Ack::Durable).await.unwrap();
         assert!(second.ok().is_some());
-        assert_eq!(reported_sizes_and_last_offset(log.figures().await), (1, len, 4, Some(3)));
+        assert_eq!(reported_sizes(&log).await, (1, len, 4, Some(3)));
         log.close().await.unwrap();
     });
 }

@@ -7,15 +7,6 @@ use std::rc::Rc;
 use crate::common::*;
 use corelog_storage::{CloseError, TrimError};
 
-/// Appends `count` batches. 18 of them fill a segment.
-async fn append_batches(log: &Log, model: &mut LogModel, count: u64) {
-    for _ in 0..count {
-        let bytes = batch(model.end_offset(), &[60_000]);
-        let appended = append_and_flush(log, &bytes, Ack::Durable).await;
-        model.push(bytes, appended);
-    }
-}
-
 /// Returns `model` without the batches below offset `start`.
 fn trimmed_model(model: &LogModel, start: u64) -> LogModel {
     let kept = model.batches.iter().filter(|(_, appended)| appended.base_offset >= start);
@@ -36,11 +27,9 @@ fn assert_segment_files(sim: &Sim, segments: &[u64]) {
 fn a_trim_deletes_only_segments_entirely_below_its_offset() {
     let sim = Sim::new(1);
     let (model, segments) = sim.run(async {
-        let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
-        let (log, _) =
-            open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
+        let log = open_uncached(sim.platform(), small_segment_config()).await;
         let mut model = LogModel::default();
-        append_batches(&log, &mut model, 70).await;
+        model.fill(&log, 70).await;
         let segments = segment_offsets(&sim);
         assert_eq!(segments.len(), 4);
         model.assert_matches(&log, &mut Rng::new(1)).await;
@@ -56,16 +45,16 @@ fn a_trim_deletes_only_segments_entirely_below_its_offset() {
         assert_segment_files(&sim, &segments[2..]);
         let kept = trimmed_model(&model, segments[2]);
         for poll_from in [From::Offset(0), From::First, From::Timestamp(0), From::Last(u32::MAX)] {
-            let got = poll(&log, poll_from, 1, 1).await.unwrap();
+            let got = poll_one(&log, poll_from).await;
             assert_eq!(got.batches()[0].header().base_offset, segments[2], "{poll_from:?}");
         }
         let gone = model.batches[3].1.base_timestamp;
-        let got = poll(&log, From::Timestamp(gone), 1, 1).await.unwrap();
+        let got = poll_one(&log, From::Timestamp(gone)).await;
         assert_eq!(got.batches()[0].header().base_offset, segments[2]);
         kept.assert_matches(&log, &mut Rng::new(2)).await;
         let trimmed = log.trim(u64::MAX).await.unwrap();
         assert_eq!((trimmed.start, trimmed.segments), (segments[3], 1), "never the active one");
-        append_batches(&log, &mut model, 30).await;
+        model.fill(&log, 30).await;
         log.close().await.unwrap();
         assert!(matches!(log.trim(u64::MAX).await, Err(TrimError::Closed)));
         (trimmed_model(&model, segments[3]), segment_offsets(&sim))
@@ -76,8 +65,7 @@ fn a_trim_deletes_only_segments_entirely_below_its_offset() {
         assert_segment_files(&sim, &segments);
         assert_eq!(log.watermarks().start(), model.batches[0].1.base_offset);
         model.assert_matches(&log, &mut Rng::new(3)).await;
-        let appended = append_and_flush(&log, &batch(1, &[1]), Ack::Durable).await;
-        assert_eq!(appended.base_offset, model.end_offset());
+        assert_eq!(append_one(&log, 1, 1).await, model.end_offset());
     });
 }
 
@@ -85,12 +73,10 @@ fn a_trim_deletes_only_segments_entirely_below_its_offset() {
 fn a_fully_trimmed_log_keeps_its_offsets_after_a_power_cut() {
     let sim = Sim::new(2);
     let end = sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        let mut model = LogModel::default();
-        append_batches(&log, &mut model, 17).await;
+        let (log, mut model) = filled_log(&sim, 17).await;
         // Append until the segment is full and the log rolls.
         while segment_offsets(&sim).len() == 1 {
-            append_batches(&log, &mut model, 1).await;
+            model.fill(&log, 1).await;
         }
         assert_eq!(log.trim(u64::MAX).await.unwrap().segments, 1);
         model.end_offset()
@@ -107,9 +93,7 @@ fn a_fully_trimmed_log_keeps_its_offsets_after_a_power_cut() {
 fn the_new_start_offset_is_durable_before_any_file_is_deleted() {
     let sim = Sim::new(3);
     sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        let mut model = LogModel::default();
-        append_batches(&log, &mut model, 40).await;
+        let (log, _) = filled_log(&sim, 40).await;
         sim.clock().sleep(Duration::from_secs(3)).await;
         sim.disk().clear_trace();
         log.trim(u64::MAX).await.unwrap();
@@ -134,22 +118,12 @@ fn a_crash_at_any_step_of_a_trim_leaves_the_old_or_the_new_start() {
         let mut ended = 0;
         for (seed, is_power_cut) in [(step, false), (step + 1000, true), (step + 2000, true)] {
             let sim = Sim::new(seed);
-            let mut model = LogModel::default();
-            let old_log = sim.run(async {
-                let log = open(sim.platform(), small_segment_config()).await;
-                append_batches(&log, &mut model, 60).await;
-                sim.clock().sleep(Duration::from_secs(3)).await;
-                log
-            });
+            let (old_log, model) = sim.run(filled_log(&sim, 60));
+            sim.run(sim.clock().sleep(Duration::from_secs(3)));
             let segments = segment_offsets(&sim);
-            let halt = sim.disk().inject(Fault::halt().from_nth(step));
-            let done = sim.run_until_halt(u64::MAX >> 1, old_log.trim(u64::MAX));
-            sim.disk().lift(halt);
+            let done = run_until_operation(&sim, step, old_log.trim(u64::MAX));
             drop(old_log);
-            match is_power_cut {
-                true => sim.disk().power_cut(seed),
-                false => sim.disk().process_kill(seed),
-            }
+            crash(&sim, is_power_cut, seed);
             sim.run(async {
                 let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
                 assert_eq!(report.damage, [], "step {step} seed {seed}");
@@ -162,8 +136,7 @@ fn a_crash_at_any_step_of_a_trim_leaves_the_old_or_the_new_start() {
                 assert_segment_files(&sim, &kept);
                 let kept = trimmed_model(&model, start);
                 kept.assert_matches(&log, &mut Rng::new(seed)).await;
-                let appended = append_and_flush(&log, &batch(1, &[1]), Ack::Durable).await;
-                assert_eq!(appended.base_offset, model.end_offset());
+                assert_eq!(append_one(&log, 1, 1).await, model.end_offset());
             });
             ended += u32::from(done.is_some());
         }
@@ -179,12 +152,10 @@ fn a_trim_that_cannot_store_the_manifest_deletes_nothing() {
     for (code, op) in [(errno::ENOSPC, IoOp::Write), (errno::EIO, IoOp::Write), (24, IoOp::Open)] {
         let sim = Sim::new(4);
         sim.run(async {
-            let log = open(sim.platform(), small_segment_config()).await;
-            let mut model = LogModel::default();
-            append_batches(&log, &mut model, 40).await;
+            let (log, mut model) = filled_log(&sim, 40).await;
             let before = segment_offsets(&sim);
             let removals = sim.disk().count(IoOp::Remove);
-            let fault = sim.disk().inject(Fault::fail(code).of(op).on("manifest").for_ever());
+            let fault = fail_all(&sim, code, op, "manifest");
             let error = log.trim(u64::MAX).await.unwrap_err();
             assert!(
                 matches!(&error, TrimError::Manifest(e) if e.source.raw_os_error() == Some(code))
@@ -193,7 +164,7 @@ fn a_trim_that_cannot_store_the_manifest_deletes_nothing() {
             assert_eq!(segment_offsets(&sim), before);
             assert_eq!(sim.disk().count(IoOp::Remove), removals);
             assert_eq!(log.watermarks().start(), 0);
-            append_batches(&log, &mut model, 5).await;
+            model.fill(&log, 5).await;
             model.assert_matches(&log, &mut Rng::new(1)).await;
             sim.disk().lift(fault);
             assert_eq!(log.trim(u64::MAX).await.unwrap().segments, 2);
@@ -240,12 +211,8 @@ fn a_close_rolls_back_a_failed_trim() {
             sim.disk().inject(Fault::fail(errno::EIO).of(op).on("manifest").from_nth(nth));
             assert!(matches!(log.trim(u64::MAX).await, Err(TrimError::Manifest(_))));
             log.close().await.unwrap();
-            model
-                .assert_matches(
-                    &open(sim.platform(), small_segment_config()).await,
-                    &mut Rng::new(1),
-                )
-                .await;
+            let log = open(sim.platform(), small_segment_config()).await;
+            model.assert_matches(&log, &mut Rng::new(1)).await;
         });
     }
 }
@@ -281,9 +248,7 @@ fn an_idle_partition_rolls_back_a_failed_trim_once_the_disk_works() {
 fn an_undeletable_segment_does_not_block_a_trim_and_is_never_served() {
     let sim = Sim::new(5);
     let (model, segments) = sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        let mut model = LogModel::default();
-        append_batches(&log, &mut model, 60).await;
+        let (log, mut model) = filled_log(&sim, 60).await;
         let segments = segment_offsets(&sim);
         let undeletable = format!("{:020}.log", segments[1]);
         sim.disk().inject(Fault::fail(errno::EACCES).of(IoOp::Remove).on(&undeletable).times(2));
@@ -292,7 +257,7 @@ fn an_undeletable_segment_does_not_block_a_trim_and_is_never_served() {
         assert!(error.to_string().contains(&undeletable), "{error}");
         assert_eq!(segment_offsets(&sim), [segments[1], segments[3]]);
         assert!(log.fault().is_none());
-        append_batches(&log, &mut model, 3).await;
+        model.fill(&log, 3).await;
         (model, segments)
     });
     sim.disk().process_kill(5);
@@ -313,9 +278,7 @@ fn an_undeletable_segment_does_not_block_a_trim_and_is_never_served() {
 fn a_failed_directory_sync_poisons_the_log_but_keeps_the_new_start() {
     let sim = Sim::new(6);
     let segments = sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        let mut model = LogModel::default();
-        append_batches(&log, &mut model, 40).await;
+        let (log, _) = filled_log(&sim, 40).await;
         let segments = segment_offsets(&sim);
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir));
         assert!(matches!(log.trim(u64::MAX).await, Err(TrimError::Remove { .. })));
@@ -336,28 +299,21 @@ fn a_failed_directory_sync_poisons_the_log_but_keeps_the_new_start() {
 fn a_close_waits_until_a_trim_has_deleted_its_files() {
     let sim = Sim::new(7);
     sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        let mut model = LogModel::default();
-        append_batches(&log, &mut model, 40).await;
+        let (log, _) = filled_log(&sim, 40).await;
         let stall = sim.disk().inject(Fault::stall().of(IoOp::Remove).on(".log"));
         let trim = log.trim(u64::MAX);
         // A close that overtook the trim would refuse it.
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert_eq!(sim.disk().hits(stall), 1);
-        let closed = Rc::new(Cell::new(false));
         let closing = log.clone();
-        let done = Rc::clone(&closed);
-        sim.platform().spawn().spawn(async move {
-            closing.close().await.unwrap();
-            done.set(true);
-        });
+        let closed = spawn_task(&sim, async move { closing.close().await.unwrap() });
         sim.clock().sleep(Duration::from_secs(5)).await;
-        assert!(!closed.get(), "the trim could remove a reopened log's file");
+        assert!(closed.take().is_none(), "the trim could remove a reopened log's file");
         assert!(matches!(log.close().await, Err(CloseError::Closed)));
         sim.disk().lift(stall);
         assert_eq!(trim.await.unwrap().segments, 2);
         sim.clock().sleep(Duration::from_secs(5)).await;
-        assert!(closed.get());
+        assert!(closed.take().is_some());
     });
 }
 
@@ -370,10 +326,10 @@ fn polls_during_a_trim_begin_at_the_requested_offset_or_at_the_new_log_start() {
         sim.disk().set_delay_us(10..=2_000);
         sim.run(async {
             let limits = SharedLimits { cache_bytes: 0, open_files: 1, ..SharedLimits::default() };
-            let config = LogConfig { index_step: 4096, ..small_segment_config() };
-            let (log, _) = open_with_limits(sim.platform(), config, limits).await.unwrap();
+            let config = dense_index_config();
+            let log = open_limited(sim.platform(), config, limits).await;
             let mut model = LogModel::default();
-            append_batches(&log, &mut model, 75).await;
+            model.fill(&log, 75).await;
             let running = Rc::new(Cell::new(4));
             for reader in 0..4 {
                 let log = log.clone();
@@ -446,7 +402,7 @@ fn sealed_segments_report_their_size_and_last_timestamp() {
         let log = open(sim.platform(), small_segment_config()).await;
         let mut model = LogModel::default();
         assert_eq!(log.sealed_segments().await, []);
-        append_batches(&log, &mut model, 60).await;
+        model.fill(&log, 60).await;
         model
     });
     let firsts = segment_offsets(&sim);
@@ -480,11 +436,8 @@ fn sealed_segments_report_their_size_and_last_timestamp() {
             let log = open(sim.platform(), small_segment_config()).await;
             sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Open).on(".log"));
             let reported = log.sealed_segments().await;
-            assert_eq!(
-                (reported[0].bytes, reported.len()),
-                (None, 3),
-                "an error holds up no other"
-            );
+            assert_eq!(reported[0].bytes, None, "an error holds up no other");
+            assert_eq!(reported.len(), 3, "an error holds up no other");
             let before = sim.disk().bytes(IoOp::Read);
             let damaged: &[usize] = if damage_kind == 3 { &[1] } else { &[] };
             assert_reported(&log, damaged).await;
@@ -505,13 +458,11 @@ fn a_pending_index_is_not_written_after_its_segment_is_trimmed() {
     for seed in 0..16 {
         let sim = Sim::new(300 + seed);
         sim.run(async {
-            let log = open(sim.platform(), small_segment_config()).await;
-            let mut model = LogModel::default();
-            append_batches(&log, &mut model, 10).await;
+            let (log, mut model) = filled_log(&sim, 10).await;
             let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on("manifest"));
             sim.clock().sleep(Duration::from_secs(2)).await;
             assert_eq!(sim.disk().hits(stall), 1, "a manifest write is in flight");
-            append_batches(&log, &mut model, 20).await;
+            model.fill(&log, 20).await;
             assert_eq!(segment_offsets(&sim).len(), 2);
             let trim = log.trim(u64::MAX);
             sim.clock().sleep(Duration::from_secs(1)).await;
@@ -529,8 +480,7 @@ fn a_pending_index_is_not_written_after_its_segment_is_trimmed() {
 fn recovery_keeps_the_segment_of_the_start_although_its_retained_batches_are_unreadable() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = open(sim.platform(), small_segment_config()).await;
-        append_batches(&log, &mut LogModel::default(), 40).await;
+        let (log, _) = filled_log(&sim, 40).await;
         let [trimmed, retained] = [0, 18].map(|it| sim.disk().contents(log_file(it)).unwrap());
         log.trim(18).await.unwrap();
         log.close().await.unwrap();

@@ -48,7 +48,7 @@ fn a_durable_append_and_a_cold_poll_overtake_bulk_writes() {
     let mut offset = 300;
     let polls = shard.spawn_request_loop(async move || {
         offset = (offset + 293) % 300;
-        assert_eq!(poll(&log, From::Offset(offset), 1, 1).await.unwrap().message_count, 1);
+        assert_eq!(poll_one(&log, From::Offset(offset)).await.message_count, 1);
     });
     shard.run_ms_and_measure_rates(500);
     let slowest = [&durable, &polls].map(take_max_latency);

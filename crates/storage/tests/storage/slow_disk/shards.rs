@@ -39,12 +39,8 @@ impl TestServer {
     fn measure_latency_and_bytes_written(&self, millis: u64) -> (u128, Vec<u64>) {
         let written = || self.shards.iter().map(|shard| shard.shared.counts().bytes_written);
         let before: Vec<_> = written().collect();
-        let durable = self.shards[0].spawn_producer(
-            self.loaded_partitions_per_shard..self.loaded_partitions_per_shard + 1,
-            100,
-            Ack::Durable,
-            200,
-        );
+        let extra = self.loaded_partitions_per_shard;
+        let durable = self.shards[0].spawn_producer(extra..extra + 1, 100, Ack::Durable, 200);
         self.shards[0].run_ms_and_measure_rates(millis);
         let mut latencies = durable.take();
         latencies.sort_unstable();
@@ -92,12 +88,8 @@ fn small_appends_across_many_partitions_keep_their_rate_and_low_latency() {
         let server = TestServer::new(shards, 256);
         let produce = |shard: &TestShard| {
             shard.run_ms_and_measure_rates(1);
-            shard.spawn_producer(
-                0..server.loaded_partitions_per_shard,
-                1_000,
-                Ack::Appended,
-                250 * shards as u64,
-            )
+            let partitions = 0..server.loaded_partitions_per_shard;
+            shard.spawn_producer(partitions, 1_000, Ack::Appended, 250 * shards as u64)
         };
         let sends: Vec<_> = server.shards.iter().map(produce).collect();
         let sent = || sends.iter().map(|latencies| latencies.take().len()).sum::<usize>();
@@ -118,19 +110,14 @@ fn latency_settles_after_the_device_gets_ten_times_slower() {
         let server = TestServer::new(shards, 8);
         server.spawn_bulk_producers(Ack::Appended);
         server.shards[0].run_ms_and_measure_rates(600);
-        server
-            .sim
-            .disk()
-            .set_throughput(VOLUME_IOPS_AND_BANDWIDTH.0 / 10, VOLUME_IOPS_AND_BANDWIDTH.1 / 10);
+        let (iops, bandwidth) = VOLUME_IOPS_AND_BANDWIDTH;
+        server.sim.disk().set_throughput(iops / 10, bandwidth / 10);
         server.shards[0].run_ms_and_measure_rates(2_000);
         let (median, _) = server.measure_latency_and_bytes_written(1_000);
         // At the reduced bandwidth, a single 500 KB write takes 40 ms.
         assert!(median <= 130, "{shards} shards: {median} ms");
-        assert!(
-            server.bytes_in_flight() <= 1 << 20,
-            "{shards} shards: {}",
-            server.bytes_in_flight()
-        );
+        let in_flight = server.bytes_in_flight();
+        assert!(in_flight <= 1 << 20, "{shards} shards: {in_flight}");
     }
 }
 
@@ -182,10 +169,8 @@ fn a_slow_or_hung_second_device_does_not_delay_the_first() {
         let shard = TestShard::with_devices(sim, &Devices::default(), 0..9);
         for number in 1..9 {
             if is_hung {
-                shard
-                    .sim
-                    .disk()
-                    .inject(Fault::stall().of(IoOp::Write).on(format!("/p{number}/")).for_ever());
+                let stall = Fault::stall().of(IoOp::Write).on(format!("/p{number}/"));
+                shard.sim.disk().inject(stall.for_ever());
             }
             shard.spawn_producer(number..number + 1, 8_000_000, Ack::Written, 200);
         }

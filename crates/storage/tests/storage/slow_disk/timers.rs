@@ -62,10 +62,8 @@ fn without_the_sync_timer_the_unsynced_age_grows_until_a_flush_or_close() {
         append_to_each(log);
         shard.run_ms_and_measure_rates(60_400);
     }
-    assert_eq!(
-        (durable_end_offsets(&shard.logs), unsynced_age_ms(&shard) / 1000),
-        (vec![0, 0], 120)
-    );
+    assert_eq!(durable_end_offsets(&shard.logs), vec![0, 0]);
+    assert_eq!(unsynced_age_ms(&shard) / 1000, 120);
     shard.sim.run(shard.logs[0].flush(Ack::Durable)).unwrap();
     assert_eq!(unsynced_age_ms(&shard) / 1000, 60);
     shard.sim.run(shard.logs[1].close()).unwrap();
@@ -112,10 +110,8 @@ fn a_file_that_hangs_fails_or_cannot_be_opened_does_not_delay_the_syncs_of_other
         assert_eq!(unsynced_age_ms(&shard) > 30_000, recovers);
         shard.sim.disk().lift(fault);
         shard.run_ms_and_measure_rates(5_500);
-        assert_eq!(
-            (durable_end_offsets(&shard.logs)[0], unsynced_age_ms(&shard)),
-            (u64::from(recovers), 0)
-        );
+        assert_eq!(durable_end_offsets(&shard.logs)[0], u64::from(recovers));
+        assert_eq!(unsynced_age_ms(&shard), 0);
     }
 }
 
@@ -179,7 +175,7 @@ fn reads_that_saturate_the_disk_earn_syncs() {
         (0..10).for_each(|_| _ = shard.sim.run(append_and_flush(&log, &bytes, Ack::Durable)));
         shard.spawn_request_loop(async move || {
             offset = (offset + 1) % 10;
-            poll(&log, corelog_storage::From::Offset(offset), 1, 1).await.unwrap();
+            poll_one(&log, corelog_storage::From::Offset(offset)).await;
         });
     }
     shard.run_ms_and_measure_rates(100);

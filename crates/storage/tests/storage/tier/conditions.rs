@@ -3,7 +3,6 @@
 //! recommends. The broker's `tier/partition_conditions.rs` checks the same for the broker's
 //! commands.
 
-use std::path::PathBuf;
 use std::pin::{Pin, pin};
 
 use corelog_io::IoError;
@@ -20,8 +19,6 @@ const BATCH_BYTES: usize = 2_352;
 /// The position of the inverted byte in the segment that holds the damaged batch.
 const DAMAGED_BYTE_POSITION: usize = 3_000;
 
-type DiskSnapshot = Vec<(Vec<u8>, PathBuf)>;
-
 /// A repair source with an intact copy of the segment that holds [`DAMAGED_OFFSET`].
 #[derive(Debug)]
 struct IntactRepairSource(Bytes);
@@ -35,17 +32,6 @@ impl RepairSource for IntactRepairSource {
 }
 
 impl TestWorld {
-    fn snapshot_disk(&self) -> DiskSnapshot {
-        let disk = self.sim.disk();
-        disk.files().into_iter().map(|file| (disk.contents(&file).unwrap(), file)).collect()
-    }
-
-    fn restore_disk(&self, files: &DiskSnapshot) {
-        let disk = self.sim.disk();
-        disk.files().iter().for_each(|file| disk.delete(file).unwrap());
-        files.iter().for_each(|(bytes, file)| disk.put(file, bytes).unwrap());
-    }
-
     /// Creates a closed log with two evicted segments and a damaged local one.
     async fn create_damaged_log(&self) {
         let (node, mut model) = self.start_with_evicted_segments(2).await;
@@ -85,14 +71,14 @@ impl TestWorld {
         let files = self.snapshot_disk();
         let shared = node.shared.clone();
         let inject = |op, file| {
-            self.sim.disk().inject(Fault::fail(errno::EMFILE).of(op).on(file).for_ever());
+            fail_all(&self.sim, errno::EMFILE, op, file);
         };
         match condition {
             Condition::Reconciling | Condition::Starting | Condition::Closed => {}
             Condition::Refilling => unreachable!("needs a replica; tested in `replica/holes.rs`"),
             Condition::FilesRemoved => unreachable!("tested in the engine's `removed_files.rs`"),
             Condition::Serving => node = self.start_node().await,
-            Condition::NoStore => node.log = crate::common::open(self.sim.platform(), config).await,
+            Condition::NoStore => node.log = open(self.sim.platform(), config).await,
             Condition::Stopping => {
                 node = self.start_node().await;
                 node.log.end_waits();
@@ -103,11 +89,11 @@ impl TestWorld {
             }
             Condition::RestoredBackup => {
                 node.ownership.restrictions.set_backup();
-                node.log = Log::open(shared, default_location(), config).await.unwrap().0;
+                node.log = open_at(&shared, default_location(), config).await;
             }
             Condition::Fenced => {
                 node.ownership.restrictions.set_superseded();
-                node.log = Log::open(shared, default_location(), config).await.unwrap().0;
+                node.log = open_at(&shared, default_location(), config).await;
             }
             Condition::BehindBucket => {
                 self.restore_disk(&older);
@@ -129,19 +115,12 @@ impl TestWorld {
             }
             Condition::JournalLost => {
                 let journal = Journal::new(shared.clone(), |_| {});
-                let why = IoError::new(
-                    IoOp::Read,
-                    "journal",
-                    std::io::Error::other("see `corelog-broker losses`"),
-                );
-                journal.restore(
-                    default_location().incarnation,
-                    Replay::default().in_doubt(why.into()),
-                );
-                node.log = Log::open_journaled(shared, journal, default_location(), config)
-                    .await
-                    .unwrap()
-                    .0;
+                let why = std::io::Error::other("see `corelog-broker losses`");
+                let replay =
+                    Replay::default().in_doubt(IoError::new(IoOp::Read, "journal", why).into());
+                journal.restore(default_location().incarnation, replay);
+                let opening = Log::open_journaled(shared, journal, default_location(), config);
+                node.log = opening.await.unwrap().0;
             }
             Condition::DirectoryLost => {
                 self.restore_disk(&DiskSnapshot::new());
@@ -201,13 +180,7 @@ impl TestWorld {
 
     /// Returns the result of `work`, or `None` if it takes longer than half a second.
     async fn with_short_timeout<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let mut work = pin!(work);
-        let mut timeout = pin!(self.sim.clock().sleep(Duration::from_millis(500)));
-        std::future::poll_fn(|cx| match work.as_mut().poll(cx).map(Some) {
-            std::task::Poll::Pending => timeout.as_mut().poll(cx).map(|()| None),
-            ready => ready,
-        })
-        .await
+        with_timeout(&self.sim, Duration::from_millis(500), work).await
     }
 }
 
@@ -299,14 +272,8 @@ fn an_outdated_directory_does_not_reuse_offsets_that_the_bucket_holds() {
             world.sleep_secs(1).await;
             world.claim_bucket(&node).await.unwrap();
             world.sleep_secs(1).await;
-            assert!(
-                first
-                    .get()
-                    .unwrap()
-                    .unwrap_err()
-                    .to_string()
-                    .contains("corelog-broker tier take-over")
-            );
+            let error = first.get().unwrap().unwrap_err().to_string();
+            assert!(error.contains("corelog-broker tier take-over"));
             world.start_store_outage(Duration::ZERO);
             world.sleep_secs(60).await;
             assert_eq!(node.log.condition(), Condition::BehindBucket, "an outage proves nothing");
@@ -324,7 +291,7 @@ fn with_a_hung_store_an_append_and_close_wait_5_s_only_in_the_first_log_a_shard_
         for (offset, seconds) in [(10, 5), (11, 0)] {
             let began = world.sim.clock().elapsed();
             let shared = node.shared.clone();
-            let log = Log::open(shared, default_location(), LogConfig::default()).await.unwrap().0;
+            let log = open_at(&shared, default_location(), LogConfig::default()).await;
             let reply = append(&log, &batch(0, &[1]), Ack::Appended);
             log.close().await.unwrap();
             let waited = (world.sim.clock().elapsed() - began).as_secs();
@@ -337,8 +304,8 @@ fn with_a_hung_store_an_append_and_close_wait_5_s_only_in_the_first_log_a_shard_
 fn a_poll_of_a_poisoned_partition_does_not_wait_for_the_bucket_manifest() {
     let world = TestWorld::new();
     world.sim.run(async {
-        world.start_with_evicted_segments(1).await.0.log.close().await.unwrap();
-        world.sim.disk().delete(default_location().dir.join("tier-manifest")).unwrap();
+        world.create_closed_log_with_evicted_segments(1).await;
+        world.delete_local_file("tier-manifest");
         let log = world.open_node_without_claiming_bucket().await.log;
         world.sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
         world.run_operation(&log, Operation::Append).await.unwrap_err();
@@ -355,12 +322,12 @@ fn a_timestamp_lookup_in_a_damaged_segment_waits_for_reconciliation_with_the_buc
     world.sim.run(async {
         world.create_damaged_log().await;
         let node = world.open_node_without_claiming_bucket().await;
-        let before = poll(&node.log, From::Offset(20), 1, 1).await.unwrap();
+        let before = poll_one(&node.log, From::Offset(20)).await;
         let time = From::Timestamp(before.batches()[0].header().base_timestamp + 1);
         world.run_operation(&node.log, Operation::ConfirmLoss).await.unwrap();
         // Keep reconciliation from finishing: it has to open this segment to get its size. Polls
         // are not affected, because they have the file open already.
-        world.sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Open).on("20.log").for_ever());
+        fail_all(&world.sim, errno::EIO, IoOp::Open, "20.log");
         world.claim_bucket(&node).await.unwrap();
         world.sleep_secs(2).await;
         assert_eq!(node.log.condition(), Condition::Reconciling);
@@ -472,15 +439,10 @@ fn retention_deletes_segments_only_in_partition_states_that_allow_retention() {
         world.sim.run(async {
             world.create_damaged_log().await;
             let log = world.start_node_in_condition(condition).await.0.log;
-            let mut policy = corelog_storage::Policy::default();
-            policy.ignore_consumers = true;
-            log.set_policy(policy);
+            set_policy_with(&log, |policy| policy.ignore_consumers = true);
             let has_deleted = world.run_operation(&log, Operation::Retain).await.is_ok();
-            assert_eq!(
-                has_deleted,
-                condition.verdict(Operation::Retain) == Verdict::Proceed,
-                "{condition:?}"
-            );
+            let is_allowed = condition.verdict(Operation::Retain) == Verdict::Proceed;
+            assert_eq!(has_deleted, is_allowed, "{condition:?}");
         });
     }
 }
@@ -497,7 +459,7 @@ fn retention_during_an_outage_waits_only_if_consumer_offsets_must_be_restored() 
             world.sleep_secs(70).await;
             log.close().await.unwrap();
             let disk = world.sim.disk();
-            let file = default_location().dir.join("consumer_offsets");
+            let file = partition_file("consumer_offsets");
             has_consumer.then(|| disk.delete(&file).unwrap());
             is_damaged.then(|| disk.put(&file, &[7; 8192]).unwrap());
             for (run, is_store_down) in [true, true, true, false].into_iter().enumerate() {
@@ -538,10 +500,9 @@ fn unreadable_consumer_offsets_that_prove_damaged_are_restored_from_the_bucket()
         world.sleep_secs(70).await;
         log.close().await.unwrap();
         let disk = world.sim.disk();
-        disk.put(default_location().dir.join("consumer_offsets"), &[7; 8192]).unwrap();
+        disk.put(partition_file("consumer_offsets"), &[7; 8192]).unwrap();
         disk.inject(Fault::fail(errno::EIO).of(IoOp::Open).on("consumer_offsets"));
-        let node = world.start_node().await;
-        world.sleep_secs(70).await;
+        let node = world.start_node_and_wait(70).await;
         let _ = world.run_operation(&node.log, Operation::Retain).await;
         assert_eq!(node.log.watermarks().start(), 10);
     });

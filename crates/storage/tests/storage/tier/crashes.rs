@@ -6,6 +6,11 @@ use corelog_storage::{TierError, claim_partition, take_over};
 use super::TestWorld;
 use crate::common::*;
 
+fn stored_manifest(world: &TestWorld) -> TieredManifest {
+    let slots = world.sim.disk().contents(manifest_path()).unwrap();
+    TieredManifest::pick(&slots[..4096], &slots[4096..]).unwrap().unwrap().0
+}
+
 #[test]
 fn a_crash_during_upload_eviction_or_trim_loses_nothing_and_the_work_resumes() {
     for (steps, is_power_cut) in (0..).flat_map(|steps| [(steps, false), (steps, true)]) {
@@ -13,8 +18,7 @@ fn a_crash_during_upload_eviction_or_trim_loses_nothing_and_the_work_resumes() {
         world.config.part_bytes = 4096;
         let (node, mut model) = world.sim.run(async {
             let (node, mut model) = world.start_with_evicted_segments(1).await;
-            let bytes = batch(1, &[5_000, 5_000]);
-            model.push(bytes.clone(), append_and_flush(&node.log, &bytes, Ack::Durable).await);
+            model.append(&node.log, batch(1, &[5_000, 5_000]), Ack::Durable).await;
             (node, model)
         });
         let ended = world.sim.run_until_halt(steps, async {
@@ -24,12 +28,8 @@ fn a_crash_during_upload_eviction_or_trim_loses_nothing_and_the_work_resumes() {
         });
         let stats = node.tier_stats();
         drop(node);
-        match is_power_cut {
-            true => world.sim.disk().power_cut(steps),
-            false => world.sim.disk().process_kill(steps),
-        }
-        let slots = world.sim.disk().contents(default_location().dir.join("manifest")).unwrap();
-        let (stored, _) = TieredManifest::pick(&slots[..4096], &slots[4096..]).unwrap().unwrap();
+        crash(&world.sim, is_power_cut, steps);
+        let stored = stored_manifest(&world);
         assert!(stored.local.first_offset <= world.bucket_manifest().end(), "step {steps}");
         model.batches.retain(|(_, appended)| appended.base_offset >= stored.log_start);
         world.sim.run(async {
@@ -38,11 +38,8 @@ fn a_crash_during_upload_eviction_or_trim_loses_nothing_and_the_work_resumes() {
             world.sleep_secs(20).await;
             let segments = world.bucket_manifest().segments.len();
             assert_eq!(segments, if stored.log_start == 0 { 2 } else { 1 }, "step {steps}");
-            assert_eq!(
-                (world.object_count(), segment_offsets(&world.sim)),
-                (2 * segments, vec![12]),
-                "step {steps}"
-            );
+            assert_eq!(world.object_count(), 2 * segments, "step {steps}");
+            assert_eq!(segment_offsets(&world.sim), vec![12], "step {steps}");
             node.assert_serves(&model).await;
         });
         if ended.is_some() && is_power_cut {
@@ -70,22 +67,13 @@ fn an_interrupted_eviction_is_not_rolled_back_by_a_power_cut_after_recovery() {
         assert!(ended.is_none());
         disk.process_kill(seed);
         world.sim.run(async { drop(world.open_node_without_claiming_bucket().await) });
-        let local_start = || {
-            let slots = disk.contents(default_location().dir.join("manifest")).unwrap();
-            TieredManifest::pick(&slots[..4096], &slots[4096..])
-                .unwrap()
-                .unwrap()
-                .0
-                .local
-                .first_offset
-        };
+        let local_start = || stored_manifest(&world).local.first_offset;
         let first = local_start();
         finished += first;
         disk.power_cut(seed);
         assert_eq!(local_start(), first, "seed {seed}");
         world.sim.run(async {
-            let node = world.start_node().await;
-            world.sleep_secs(5).await;
+            let node = world.start_node_and_wait(5).await;
             assert_eq!(segment_offsets(&world.sim), [10], "seed {seed}");
             node.assert_serves(&model).await;
         });

@@ -3,9 +3,9 @@
 use corelog_format::FileKind;
 use corelog_format::tier::{MANIFEST_COPY_FILE, manifest_key};
 use corelog_io::sim::{StoreFault, StoreOp};
-use corelog_storage::{OnGap, OpenDamage, Policy};
+use corelog_storage::{OnGap, OpenDamage};
 
-use super::{TestNode, TestWorld};
+use super::{TestNode, TestWorld, manifest_copy_path};
 use crate::common::*;
 
 pub(super) fn modify_object(world: &TestWorld, key: &str, modify: impl FnOnce(&mut Vec<u8>)) {
@@ -18,19 +18,9 @@ pub(super) fn modify_object(world: &TestWorld, key: &str, modify: impl FnOnce(&m
 
 /// Polls the whole log, skipping damage. Returns the offset ranges that are reported as corrupt.
 pub(super) async fn offset_ranges_reported_corrupt(node: &TestNode) -> Vec<(u64, u64)> {
-    let mut next = node.log.watermarks().start();
-    let mut lost = Vec::new();
-    while next < node.log.readable_end() {
-        next = match poll(&node.log, From::Offset(next), u32::MAX, 1 << 20).await {
-            Ok(got) => got.batches().last().unwrap().header().end_offset().unwrap(),
-            Err(PollError::Corrupt { resume_offset: Some(resume), .. }) => {
-                lost.push((next, resume));
-                resume
-            }
-            Err(error) => panic!("{error}"),
-        };
-    }
-    lost
+    let damage = read_skipping_damage(&node.log, "").await.damage;
+    assert!(damage.iter().all(|it| it.corrupt_at.is_some()));
+    damage.iter().map(|it| (it.offset, it.resume_offset.unwrap())).collect()
 }
 
 #[test]
@@ -58,27 +48,18 @@ fn object_damage_is_reported_with_a_resume_offset_even_without_verify_reads() {
     for (damage, expected) in rows {
         let world = TestWorld::new();
         world.sim.run(async {
-            let node = world.start_node().await;
-            let mut model = LogModel::default();
-            for _ in 0..3 {
-                world.append_segment(&node, &mut model, 5, 40_000).await;
-            }
+            let (node, model) = world.start_with_segments(3, 5, 40_000).await;
             node.log.close().await.unwrap();
             let config = LogConfig { verify_reads: false, ..LogConfig::default() };
-            let log = crate::common::Log::open(node.shared.clone(), default_location(), config)
-                .await
-                .unwrap()
-                .0;
+            let log = open_at(&node.shared, default_location(), config).await;
             let node = TestNode { log, ..node };
             modify_object(&world, &world.object_key(1, FileKind::Log), damage);
             assert_eq!(offset_ranges_reported_corrupt(&node).await, [expected]);
             let time = model.batches[expected.0 as usize / 2].1.base_timestamp;
             let by_time = poll(&node.log, From::Timestamp(time), 1, 1).await;
             assert!(matches!(by_time, Err(PollError::Corrupt { .. })), "{by_time:?}");
-            let mut policy = Policy::default();
-            policy.on_gap = OnGap::Skip;
-            node.log.set_policy(policy);
-            let skipped = poll(&node.log, From::Offset(expected.0), 1, 1).await.unwrap();
+            set_policy_with(&node.log, |policy| policy.on_gap = OnGap::Skip);
+            let skipped = poll_one(&node.log, From::Offset(expected.0)).await;
             assert_eq!(skipped.next_offset, expected.1 + 1);
         });
     }
@@ -89,27 +70,16 @@ fn a_damaged_header_between_index_entries_loses_only_one_batch() {
     for loses_manifests in [false, true] {
         let world = TestWorld::new();
         world.sim.run(async {
-            let node = world.start_node().await;
-            let mut model = LogModel::default();
-            for _ in 0..2 {
-                // A batch has 4,352 bytes.
-                world.append_segment(&node, &mut model, 100, 2_000).await;
-            }
+            // A batch has 4,352 bytes.
+            let (node, model) = world.start_with_segments(2, 100, 2_000).await;
             node.log.close().await.unwrap();
-            modify_object(&world, &world.object_key(0, FileKind::Log), |log| {
-                log[3 * 4_352 + 8] ^= 1
-            });
+            world.flip_bit_in_segment_object(0, 3 * 4_352 + 8);
             if loses_manifests {
-                world.remove_object(&manifest_key(3));
-                world.sim.disk().delete(default_location().dir.join(MANIFEST_COPY_FILE)).unwrap();
+                world.lose_bucket_manifest_and_copy();
             }
-            let node = world.start_node().await;
-            world.sleep_secs(20).await;
-            assert_eq!(
-                offset_ranges_reported_corrupt(&node).await,
-                [(6, 8)],
-                "without manifests: {loses_manifests}"
-            );
+            let node = world.start_node_and_wait(20).await;
+            let corrupt = offset_ranges_reported_corrupt(&node).await;
+            assert_eq!(corrupt, [(6, 8)], "without manifests: {loses_manifests}");
         });
     }
 }
@@ -127,19 +97,14 @@ fn a_lookup_by_time_reports_damage_that_a_rebuilt_manifest_has_no_timestamp_for(
                 true => world.remove_object(&key),
                 false => modify_object(&world, &key, |log| *log.last_mut().unwrap() ^= 1),
             }
-            world.remove_object(&manifest_key(3));
-            world.sim.disk().delete(default_location().dir.join(MANIFEST_COPY_FILE)).unwrap();
-            let node = world.start_node().await;
-            world.sleep_secs(20).await;
+            world.lose_bucket_manifest_and_copy();
+            let node = world.start_node_and_wait(20).await;
             let at = |batch: usize| From::Timestamp(model.batches[batch].1.base_timestamp);
             let end = 10 * (segment as u64 + 1);
             let hidden = poll(&node.log, at(5 * segment + 4), 1, 1).await;
-            assert!(
-                matches!(hidden, Err(PollError::Corrupt { resume_offset: Some(at), .. }) if at == end),
-                "segment {segment}, missing: {is_missing}: {hidden:?}"
-            );
+            assert!(matches!(hidden, Err(PollError::Corrupt { resume_offset: Some(at), .. }) if at == end), "segment {segment}, missing: {is_missing}: {hidden:?}");
             let elsewhere = if segment == 1 { 11 } else { 9 };
-            let found = poll(&node.log, at(elsewhere), 1, 1).await.unwrap();
+            let found = poll_one(&node.log, at(elsewhere)).await;
             assert_eq!(found.next_offset, 2 * elsewhere as u64 + 1);
         });
     }
@@ -163,9 +128,7 @@ fn a_missing_object_is_reported_as_corrupt_until_it_is_restored() {
 fn a_missing_or_damaged_index_is_rebuilt() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let node = world.start_node().await;
-        let mut model = LogModel::default();
-        world.append_segment(&node, &mut model, 30, 100_000).await;
+        let (node, mut model) = world.start_with_segments(1, 30, 100_000).await;
         world.append_segment(&node, &mut model, 30, 100_000).await;
         let [missing, damaged] = [0, 1].map(|segment| world.object_key(segment, FileKind::Index));
         world.store.with(|objects| objects.remove(&missing));
@@ -180,8 +143,7 @@ fn a_damaged_local_segment_is_uploaded_unchanged_and_flagged() {
     let world = TestWorld::new();
     world.sim.run(async {
         let node = world.open_node_without_claiming_bucket().await;
-        let mut model = LogModel::default();
-        world.append_segment(&node, &mut model, 5, 1_000).await;
+        world.append_segments(&node, 1, 5, 1_000).await;
         world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
         let file = world.sim.disk().contents(log_file(0)).unwrap();
         world.claim_bucket(&node).await.unwrap();
@@ -206,8 +168,7 @@ fn a_lost_or_damaged_bucket_manifest_is_replaced_from_the_local_copy() {
                 true => drop(world.store.with(|objects| objects.remove(&manifest_key(3)))),
                 false => modify_object(&world, &manifest_key(3), |manifest| manifest[50] ^= 1),
             }
-            let node = world.start_node().await;
-            world.sleep_secs(20).await;
+            let node = world.start_node_and_wait(20).await;
             assert_eq!(world.bucket_manifest().segments, before.segments);
             node.assert_serves(&model).await;
         });
@@ -217,7 +178,7 @@ fn a_lost_or_damaged_bucket_manifest_is_replaced_from_the_local_copy() {
 #[test]
 fn a_damaged_copy_of_the_bucket_manifest_is_reported_and_fetched_again() {
     let world = TestWorld::new();
-    let copy = default_location().dir.join(MANIFEST_COPY_FILE);
+    let copy = manifest_copy_path();
     world.sim.run(async {
         let (node, model) = world.start_with_evicted_segments(2).await;
         node.log.close().await.unwrap();
@@ -238,10 +199,8 @@ fn a_damaged_copy_of_the_bucket_manifest_is_reported_and_fetched_again() {
         model.add_unacknowledged_batches(&node.log).await;
         node.assert_serves(&model).await;
         node.log.close().await.unwrap();
-        assert_eq!(
-            try_open(world.sim.platform(), LogConfig::default()).await.unwrap().1.damage,
-            []
-        );
+        let (_, report) = try_open(world.sim.platform(), LogConfig::default()).await.unwrap();
+        assert_eq!(report.damage, []);
     });
 }
 
@@ -250,12 +209,10 @@ fn a_destroyed_local_manifest_does_not_drop_the_evicted_segments() {
     let world = TestWorld::new();
     world.sim.run(async {
         let (node, mut model) = world.start_with_evicted_segments(2).await;
-        let bytes = batch(1, &[10]);
-        model.push(bytes.clone(), append_and_flush(&node.log, &bytes, Ack::Durable).await);
+        model.append(&node.log, batch(1, &[10]), Ack::Durable).await;
         node.log.close().await.unwrap();
-        world.sim.disk().overwrite(default_location().dir.join("manifest"), 0, &[7; 8192]).unwrap();
-        let node = world.start_node().await;
-        world.sleep_secs(20).await;
+        world.sim.disk().overwrite(manifest_path(), 0, &[7; 8192]).unwrap();
+        let node = world.start_node_and_wait(20).await;
         assert_eq!((node.log.watermarks().start(), world.bucket_manifest().start), (0, 0));
         node.assert_serves(&model).await;
     });
@@ -265,7 +222,7 @@ fn a_destroyed_local_manifest_does_not_drop_the_evicted_segments() {
 fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
     let world = TestWorld::new();
     world.sim.run(async {
-        world.start_with_evicted_segments(2).await.0.log.close().await.unwrap();
+        world.create_closed_log_with_evicted_segments(2).await;
         world.sim.disk().files().iter().for_each(|file| world.sim.disk().delete(file).unwrap());
         let before = world.bucket_manifest();
         let node = world.open_node_without_claiming_bucket().await;
@@ -273,10 +230,8 @@ fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
         world.claim_bucket(&node).await.unwrap();
         world.sleep_secs(60).await;
         assert_eq!((world.bucket_manifest(), world.object_count()), (before, 4));
-        assert_eq!(
-            (segment_offsets(&world.sim), node.tier_stats().failing_partitions),
-            (vec![0, 20], 1)
-        );
+        assert_eq!(segment_offsets(&world.sim), vec![0, 20]);
+        assert_eq!(node.tier_stats().failing_partitions, 1);
         assert_eq!(node.tier_stats().diverged_partitions, 1);
         // The bucket also stays unchanged after a local trim past the bucket's offsets.
         world.append_segment(&node, &mut LogModel::default(), 5, 1_000).await;
@@ -287,8 +242,7 @@ fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
         assert_eq!(node.log.trim(30).await.unwrap().start, 30);
         world.clear_store_faults();
         node.log.close().await.unwrap();
-        let _node = world.start_node().await;
-        world.sleep_secs(60).await;
+        let _node = world.start_node_and_wait(60).await;
         assert_eq!((world.bucket_manifest().start, world.object_count()), (0, 4));
     });
 }
@@ -311,9 +265,7 @@ fn the_files_of_a_segment_that_a_repair_has_split_are_evicted_together() {
     let mut world = TestWorld::new();
     world.config.local_bytes = 20_000;
     world.sim.run(async {
-        let node = world.start_node().await;
-        let mut model = LogModel::default();
-        world.append_segment(&node, &mut model, 5, 1_000).await;
+        let (node, mut model) = world.start_with_segments(1, 5, 1_000).await;
         node.log.close().await.unwrap();
         simulate_lossy_repair(&world, 0, 2);
         let node = world.start_node().await;
@@ -327,12 +279,9 @@ fn the_files_of_a_segment_that_a_repair_has_split_are_evicted_together() {
 
 #[test]
 fn a_gap_after_the_last_published_segment_does_not_stop_the_uploads() {
-    let mut world = TestWorld::new();
-    world.config.local_bytes = u64::MAX;
+    let mut world = TestWorld::without_eviction();
     world.sim.run(async {
-        let node = world.start_node().await;
-        let mut model = LogModel::default();
-        world.append_segment(&node, &mut model, 5, 1_000).await;
+        let (node, mut model) = world.start_with_segments(1, 5, 1_000).await;
         world.inject_store_fault(StoreOp::Put, StoreFault::Fail(Duration::ZERO), u64::MAX);
         world.append_segment(&node, &mut model, 5, 1_000).await;
         node.log.close().await.unwrap();
@@ -340,16 +289,12 @@ fn a_gap_after_the_last_published_segment_does_not_stop_the_uploads() {
     });
     world.config.local_bytes = 0;
     world.sim.run(async {
-        let node = world.start_node().await;
-        world.sleep_secs(5).await;
+        let node = world.start_node_and_wait(5).await;
         node.log.close().await.unwrap();
         world.clear_store_faults();
-        let node = world.start_node().await;
-        world.sleep_secs(5).await;
-        assert_eq!(
-            (segment_offsets(&world.sim), offset_ranges_reported_corrupt(&node).await),
-            (vec![20], vec![(10, 12)])
-        );
+        let node = world.start_node_and_wait(5).await;
+        assert_eq!(segment_offsets(&world.sim), vec![20]);
+        assert_eq!(offset_ranges_reported_corrupt(&node).await, vec![(10, 12)]);
     });
 }
 
@@ -357,8 +302,8 @@ fn a_gap_after_the_last_published_segment_does_not_stop_the_uploads() {
 fn deleting_segments_does_nothing_while_the_bucket_manifest_is_unavailable() {
     let world = TestWorld::new();
     world.sim.run(async {
-        world.start_with_evicted_segments(3).await.0.log.close().await.unwrap();
-        world.sim.disk().delete(default_location().dir.join(MANIFEST_COPY_FILE)).unwrap();
+        world.create_closed_log_with_evicted_segments(3).await;
+        world.delete_local_file(MANIFEST_COPY_FILE);
         world.start_store_outage(Duration::ZERO);
         let node = world.open_node_without_claiming_bucket().await;
         world.append_segment(&node, &mut LogModel::default(), 1, 10).await;

@@ -24,9 +24,7 @@ async fn restore(world: &TestWorld) -> TestNode {
 
 async fn close_and_delete_files(world: &TestWorld, node: TestNode, names: &[&str]) {
     node.log.close().await.unwrap();
-    for name in names {
-        world.sim.disk().delete(default_location().dir.join(name)).unwrap();
-    }
+    names.iter().for_each(|name| world.delete_local_file(name));
 }
 
 #[test]
@@ -48,9 +46,7 @@ fn a_restore_keeps_the_start_and_the_objects_below_it_are_deleted() {
 #[test]
 fn a_start_above_the_end_of_the_bucket_hides_no_message_of_a_restored_node() {
     let mut world = TestWorld::new();
-    world.sim.run(async {
-        world.start_with_evicted_segments(1).await.0.log.close().await.unwrap();
-    });
+    world.sim.run(world.create_closed_log_with_evicted_segments(1));
     world.config.seal_after = None;
     world.sim.run(async {
         let node = world.start_node().await;
@@ -94,9 +90,7 @@ fn a_trim_after_the_loss_of_the_manifests_survives_a_restart_before_the_bucket_i
     // Below the local files, at the end of a local segment, and inside the next one.
     for start in [5, 20, 25] {
         let mut world = TestWorld::new();
-        world.sim.run(async {
-            world.start_with_evicted_segments(1).await.0.log.close().await.unwrap();
-        });
+        world.sim.run(world.create_closed_log_with_evicted_segments(1));
         world.config.local_bytes = u64::MAX;
         world.sim.run(async {
             let node = world.start_node().await;
@@ -151,8 +145,7 @@ fn the_objects_below_a_start_that_comes_from_the_bucket_are_deleted() {
     let world = TestWorld::new();
     world.sim.run(async {
         publish_start_and_keep_segments(&world, &[MANIFEST_FILE, MANIFEST_COPY_FILE]).await;
-        let node = world.start_node().await;
-        world.sleep_secs(60).await;
+        let node = world.start_node_and_wait(60).await;
         assert_eq!(world.object_count(), 2);
         assert_visible_offsets(&node.log, 23..30).await;
     });

@@ -9,9 +9,7 @@ use crate::common::*;
 
 /// Starts a node with one published segment, and seals four more while the store is away.
 async fn start_with_four_segments_to_upload(world: &TestWorld) -> (TestNode, LogModel) {
-    let node = world.start_node().await;
-    let mut model = LogModel::default();
-    world.append_segment(&node, &mut model, 5, 1_000).await;
+    let (node, mut model) = world.start_with_segments(1, 5, 1_000).await;
     world.start_store_outage(Duration::ZERO);
     for _ in 0..4 {
         world.append_segment(&node, &mut model, 5, 1_000).await;
@@ -60,12 +58,8 @@ fn retries_of_a_refused_replacement_add_no_objects() {
         world.sim.run(async {
             world.create_closed_log_with_published_segments().await;
             world.remove_object(&world.object_key(1, FileKind::Log));
-            world.store.set_rule(move |op, key| {
-                (matches!(op, StoreOp::Put | StoreOp::PutIf) && key.ends_with(refused))
-                    .then_some(StoreFault::Fail(Duration::ZERO))
-            });
-            let node = world.start_node().await;
-            world.sleep_secs(60).await;
+            world.refuse_writes_of(refused);
+            let node = world.start_node_and_wait(60).await;
             assert!(node.tier_stats().errors > 5, "{refused}");
             assert!(world.object_count() <= 7, "{refused}: {}", world.object_count());
             world.clear_store_faults();
@@ -122,10 +116,9 @@ fn a_segment_that_is_lost_before_its_upload_is_reported_and_holds_up_no_other() 
             let [lost] = &losses[..] else { panic!("{losses:?}") };
             assert_eq!(lost.offsets, first_lost..30);
             node.log.close().await.unwrap();
-            let node = world.start_node().await;
-            world.sleep_secs(30).await;
+            let node = world.start_node_and_wait(30).await;
             assert_eq!(node.log.condition(), Condition::Serving, "{kept_bytes:?}");
-            assert_eq!(poll(&node.log, From::Offset(30), 1, 1).await.unwrap().next_offset, 31);
+            assert_eq!(poll_one(&node.log, From::Offset(30)).await.next_offset, 31);
         });
     }
 }
@@ -135,8 +128,7 @@ fn a_segment_that_cannot_be_read_for_its_upload_is_reported() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
         let (node, _) = start_with_four_segments_to_upload(&world).await;
-        let unreadable = Fault::fail(errno::EIO).of(IoOp::Read).on("00020.log").for_ever();
-        world.sim.disk().inject(unreadable);
+        fail_all(&world.sim, errno::EIO, IoOp::Read, "00020.log");
         world.clear_store_faults();
         world.sleep_secs(30).await;
         assert_eq!((node.shared.damaged_segments(), world.bucket_manifest().end()), (1, 20));
@@ -184,12 +176,10 @@ fn a_segment_with_an_unreadable_block_is_uploaded_once_exactly_that_loss_is_acce
             assert_eq!(world.bucket_manifest().end(), 20);
             world.sim.disk().lift(second);
             world.sleep_secs(60).await;
-            assert_eq!(
-                (world.bucket_manifest().end(), segment_offsets(&world.sim)),
-                (50, vec![50])
-            );
+            assert_eq!(world.bucket_manifest().end(), 50);
+            assert_eq!(segment_offsets(&world.sim), vec![50]);
             for offset in [20, 30] {
-                let polled = poll(&node.log, From::Offset(offset), 1, 1).await.unwrap();
+                let polled = poll_one(&node.log, From::Offset(offset)).await;
                 assert_eq!(polled.next_offset, offset + 1);
             }
         });

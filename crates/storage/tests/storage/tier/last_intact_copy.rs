@@ -2,25 +2,20 @@
 
 use corelog_format::BatchHeader;
 use corelog_format::tier::Fork;
-use corelog_io::task::then;
-use corelog_storage::{OnGap, Policy};
+use corelog_storage::OnGap;
 
 use super::*;
 
 /// Returns the offsets that a consumer receives if it skips damage.
 async fn served_offsets(node: &TestNode) -> Vec<u64> {
-    let mut policy = Policy::default();
     let mut offsets = Vec::new();
     let mut next = 0;
-    policy.on_gap = OnGap::Skip;
-    node.log.set_policy(policy);
+    set_policy_with(&node.log, |policy| policy.on_gap = OnGap::Skip);
     while next < node.log.bounds().end {
         let got = poll(&node.log, From::Offset(next), u32::MAX, 1 << 20).await.unwrap();
-        offsets.extend(
-            got.batches()
-                .iter()
-                .flat_map(|it| it.first_offset()..it.header().end_offset().unwrap()),
-        );
+        for batch in got.batches() {
+            offsets.extend(batch.first_offset()..batch.header().end_offset().unwrap());
+        }
         next = got.next_offset;
     }
     offsets
@@ -29,15 +24,13 @@ async fn served_offsets(node: &TestNode) -> Vec<u64> {
 /// Evicts three segments and closes the log. Returns the object key and the bytes of the second
 /// segment.
 async fn create_closed_log_with_evicted_segments(world: &TestWorld) -> (String, Vec<u8>) {
-    world.start_with_evicted_segments(3).await.0.log.close().await.unwrap();
+    world.create_closed_log_with_evicted_segments(3).await;
     let key = world.object_key(1, FileKind::Log);
     (key.clone(), world.read_object(&key))
 }
 
 fn flip_bit_in_object(world: &TestWorld, key: &str) {
-    let mut bytes = world.read_object(key);
-    bytes[3_000] ^= 1;
-    world.store.with(|objects| objects.insert(key.to_owned(), bytes.into()));
+    super::damage::modify_object(world, key, |bytes| bytes[3_000] ^= 1);
 }
 
 #[test]
@@ -52,10 +45,8 @@ fn a_restored_segment_file_is_served_at_once_and_replaces_its_lost_object() {
             assert_eq!(served_offsets(&node).await, Vec::from_iter(0..30));
             world.sleep_secs(10).await;
             assert_eq!(world.read_object(&world.object_key(1, FileKind::Log)), bytes);
-            assert_eq!(
-                (segment_offsets(&world.sim), node.tier_stats().damaged_objects),
-                (vec![30], 0)
-            );
+            assert_eq!(segment_offsets(&world.sim), vec![30]);
+            assert_eq!(node.tier_stats().damaged_objects, 0);
         });
     }
 }
@@ -72,10 +63,8 @@ fn a_file_left_by_eviction_stays_until_its_object_is_verified() {
         assert_eq!(segment_offsets(&world.sim), [10, 30]);
         world.clear_store_faults();
         world.sleep_secs(20).await;
-        assert_eq!(
-            (segment_offsets(&world.sim), node.tier_stats().uploaded_segments),
-            (vec![30], 0)
-        );
+        assert_eq!(segment_offsets(&world.sim), vec![30]);
+        assert_eq!(node.tier_stats().uploaded_segments, 0);
     });
 }
 
@@ -84,18 +73,13 @@ fn a_file_from_a_diverged_log_is_kept_but_not_served() {
     let world = TestWorld::new();
     world.sim.run(async {
         world.remove_object(&create_closed_log_with_evicted_segments(&world).await.0);
-        world
-            .sim
-            .disk()
-            .put(log_file(10), &stamp_batch_header(&batch(1, &[5; 10]), PARTITION_ID, 10, 77))
-            .unwrap();
+        let other = stamp_batch_header(&batch(1, &[5; 10]), PARTITION_ID, 10, 77);
+        world.sim.disk().put(log_file(10), &other).unwrap();
         let node = world.start_node().await;
         assert_eq!(served_offsets(&node).await, Vec::from_iter((0..10).chain(20..30)));
         world.sleep_secs(10).await;
-        assert_eq!(
-            (segment_offsets(&world.sim), node.tier_stats().damaged_objects),
-            (vec![10, 30], 1)
-        );
+        assert_eq!(segment_offsets(&world.sim), vec![10, 30]);
+        assert_eq!(node.tier_stats().damaged_objects, 1);
     });
 }
 
@@ -132,12 +116,9 @@ fn eviction_does_not_change_the_readable_offsets_of_a_damaged_segment_without_an
         });
         world.config.local_bytes = 0;
         world.sim.run(async {
-            let node = world.start_node().await;
-            world.sleep_secs(10).await;
-            assert_eq!(
-                (segment_offsets(&world.sim), served_offsets(&node).await),
-                (vec![80], expected)
-            );
+            let node = world.start_node_and_wait(10).await;
+            assert_eq!(segment_offsets(&world.sim), vec![80]);
+            assert_eq!(served_offsets(&node).await, expected);
             assert_eq!(node.tier_stats().damaged_objects, 1, "eviction does not forget the damage");
         });
     }
@@ -150,7 +131,7 @@ fn polls_report_no_loss_while_a_disk_fault_delays_reconciliation_with_the_bucket
         world.sim.run(async {
             world.create_closed_log_with_published_segments().await;
             world.sim.disk().put(log_file(0), &[]).unwrap();
-            world.sim.disk().delete(default_location().dir.join("tier-manifest")).unwrap();
+            world.delete_local_file("tier-manifest");
             let fault = world.sim.disk().inject(fault.of(IoOp::Open).on("10.log").for_ever());
             let node = world.start_node().await;
             let early = poll(&node.log, From::Offset(0), 1, 1).await;
@@ -168,26 +149,19 @@ fn a_segment_file_that_was_empty_when_uploaded_can_be_restored() {
         let world = TestWorld::new();
         world.sim.run(async {
             let node = world.open_node_without_claiming_bucket().await;
-            let mut model = LogModel::default();
             let disk = world.sim.disk();
-            for _ in 0..3 {
-                world.append_segment(&node, &mut model, 5, 1_000).await;
-            }
+            world.append_segments(&node, 3, 5, 1_000).await;
             node.log.close().await.unwrap();
             let other =
                 stamped_us.map(|us| stamp_batch_header(&batch(1, &[5; 10]), PARTITION_ID, 10, us));
             let returned = other.unwrap_or(disk.contents(log_file(10)).unwrap().into());
             disk.put(log_file(10), &[]).unwrap();
-            let node = world.start_node().await;
-            world.sleep_secs(10).await;
-            assert_eq!(
-                (segment_offsets(&world.sim), served_offsets(&node).await.len()),
-                (vec![30], 20)
-            );
+            let node = world.start_node_and_wait(10).await;
+            assert_eq!(segment_offsets(&world.sim), vec![30]);
+            assert_eq!(served_offsets(&node).await.len(), 20);
             node.log.close().await.unwrap();
             disk.put(log_file(10), &returned).unwrap();
-            let node = world.start_node().await;
-            world.sleep_secs(10).await;
+            let node = world.start_node_and_wait(10).await;
             let expected = if stamped_us.is_none() { (vec![30], 30) } else { (vec![10, 30], 20) };
             assert_eq!((segment_offsets(&world.sim), served_offsets(&node).await.len()), expected);
         });
@@ -228,7 +202,7 @@ fn a_timestamp_lookup_past_a_damaged_file_succeeds_if_the_next_object_is_missing
         world.remove_object(&world.object_key(2, FileKind::Log));
         world.store.with(|objects| objects.insert(manifest_key(3), "damaged".into()));
         let time = From::Timestamp(model.batches[10].1.base_timestamp);
-        assert_eq!(poll(&node.log, time, 1, 1).await.unwrap().next_offset, 21);
+        assert_eq!(poll_one(&node.log, time).await.next_offset, 21);
     });
 }
 
@@ -239,12 +213,8 @@ fn a_scrub_does_not_count_a_postponed_repair_as_failed() {
         let log = world.start_with_published_segments().await.0.log;
         world.sim.disk().put(log_file(10), &[]).unwrap();
         let backup = log.snapshot().await.unwrap();
-        let running = world.sim.clock().sleep(Duration::from_secs(2));
-        world.sim.platform().spawn().spawn(then(running, |()| drop(backup)));
-        assert_eq!(
-            crate::common::scrub_and_count_damaged_and_repaired(&log, u64::MAX).await,
-            (1, 1)
-        );
+        spawn_after(&world.sim, Duration::from_secs(2), async { drop(backup) });
+        assert_eq!(scrub_and_count_damaged_and_repaired(&log, u64::MAX).await, (1, 1));
     });
 }
 
@@ -252,18 +222,13 @@ fn a_scrub_does_not_count_a_postponed_repair_as_failed() {
 /// of all four.
 async fn upload_with_missing_segments(world: &TestWorld, missing: &[u64]) -> [Vec<u8>; 4] {
     let node = world.open_node_without_claiming_bucket().await;
-    let mut model = LogModel::default();
     let disk = world.sim.disk();
-    for _ in 0..4 {
-        world.append_segment(&node, &mut model, 5, 1_000).await;
-    }
+    world.append_segments(&node, 4, 5, 1_000).await;
     node.log.close().await.unwrap();
     let files = [0, 10, 20, 30].map(|base| disk.contents(log_file(base)).unwrap());
     missing.iter().for_each(|base| disk.delete(log_file(*base)).unwrap());
-    assert_eq!(
-        served_offsets_and_damage_after_restart(world).await.0.len(),
-        40 - 10 * missing.len()
-    );
+    let (offsets, _) = served_offsets_and_damage_after_restart(world).await;
+    assert_eq!(offsets.len(), 40 - 10 * missing.len());
     files
 }
 
@@ -294,18 +259,12 @@ fn files_deleted_before_their_upload_can_be_restored_in_any_order() {
                 }
                 left = &left[returned.len()..];
                 let expected = Vec::from_iter((0..40).filter(|it| !left.contains(&(it / 10 * 10))));
-                assert_eq!(
-                    served_offsets_and_damage_after_restart(&world).await.0,
-                    expected,
-                    "{returned:?} of {missing:?}"
-                );
+                let (offsets, _) = served_offsets_and_damage_after_restart(&world).await;
+                assert_eq!(offsets, expected, "{returned:?} of {missing:?}");
                 assert_eq!(segment_offsets(&world.sim), [40], "{returned:?} of {missing:?}");
             }
-            assert_eq!(
-                served_offsets_and_damage_after_restart(&world).await,
-                (Vec::from_iter(0..40), 0),
-                "{missing:?}"
-            );
+            let found = served_offsets_and_damage_after_restart(&world).await;
+            assert_eq!(found, (Vec::from_iter(0..40), 0), "{missing:?}");
         });
     }
 }
@@ -317,11 +276,8 @@ fn a_file_restored_between_upload_and_eviction_is_uploaded() {
         let files = world.sim.run(upload_with_missing_segments(&world, &[base]));
         world.sim.disk().put(log_file(base), &files[base as usize / 10]).unwrap();
         world.config.local_bytes = 0;
-        assert_eq!(
-            world.sim.run(served_offsets_and_damage_after_restart(&world)),
-            (Vec::from_iter(0..40), 0),
-            "{base}"
-        );
+        let found = world.sim.run(served_offsets_and_damage_after_restart(&world));
+        assert_eq!(found, (Vec::from_iter(0..40), 0), "{base}");
         assert_eq!(segment_offsets(&world.sim), [40], "{base}");
     }
 }
@@ -338,19 +294,13 @@ fn a_restored_file_that_overlaps_adjacent_segments_is_kept_but_not_served() {
             |us, messages| stamp_batch_header(&batch(1, &vec![5; messages]), PARTITION_ID, 10, us);
         let assert_refused = async |bytes: &[u8]| {
             disk.put(log_file(10), bytes).unwrap();
-            assert_eq!(
-                (
-                    served_offsets_and_damage_after_restart(&world).await.0.len(),
-                    segment_offsets(&world.sim)
-                ),
-                (30, vec![10, 40])
-            );
+            assert_eq!(served_offsets_and_damage_after_restart(&world).await.0.len(), 30);
+            assert_eq!(segment_offsets(&world.sim), vec![10, 40]);
         };
         for other in [file(before, 10), file(after, 10), file(own, 11)] {
             assert_refused(&other).await;
         }
-        disk.put(default_location().dir.join(Fork { offset: 12, epoch: 1 }.file_name()), &[])
-            .unwrap();
+        disk.put(partition_file(Fork { offset: 12, epoch: 1 }.file_name()), &[]).unwrap();
         assert_refused(&files[1]).await;
     });
 }
@@ -362,10 +312,8 @@ fn a_file_from_a_diverged_log_is_not_deleted_even_if_the_segments_object_is_inta
         create_closed_log_with_evicted_segments(&world).await;
         let other = stamp_batch_header(&batch(1, &[5; 10]), PARTITION_ID, 10, 77);
         world.sim.disk().put(log_file(10), &other).unwrap();
-        assert_eq!(
-            served_offsets_and_damage_after_restart(&world).await,
-            (Vec::from_iter(0..30), 0)
-        );
+        let found = served_offsets_and_damage_after_restart(&world).await;
+        assert_eq!(found, (Vec::from_iter(0..30), 0));
         assert_eq!(segment_offsets(&world.sim), [10, 30]);
     });
 }

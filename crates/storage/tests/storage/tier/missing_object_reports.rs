@@ -7,15 +7,6 @@ use corelog_storage::LossQuery;
 use super::{TestNode, TestWorld};
 use crate::common::*;
 
-/// Runs `change` in the background, after `delay_ms`.
-fn spawn_after_delay(world: &TestWorld, delay_ms: u64, change: impl Future<Output = ()> + 'static) {
-    let sim = world.sim.platform().clone();
-    world.sim.platform().spawn().spawn(async move {
-        sim.clock().sleep(Duration::from_millis(delay_ms)).await;
-        change.await;
-    });
-}
-
 /// Scrubs the log, and returns the numbers of damaged and of unchecked items.
 async fn scrub_and_count_damaged_and_unchecked(node: &TestNode) -> (u64, u64) {
     let mut next = Some(0);
@@ -35,18 +26,13 @@ fn segments_trimmed_during_a_scrub_or_loss_query_are_not_reported_as_lost() {
         world.sim.run(async {
             let (node, _) = world.start_with_evicted_segments(3).await;
             let log = node.log.clone();
-            spawn_after_delay(&world, delay_ms, async move {
-                assert_eq!(log.trim(20).await.unwrap().start, 20)
-            });
-            match scrubs {
-                true => assert_eq!(
-                    scrub_and_count_damaged_and_unchecked(&node).await,
-                    (0, 0),
-                    "{delay_ms}"
-                ),
-                false => {
-                    assert_eq!(node.log.losses(LossQuery::All).await.unwrap(), [], "{delay_ms}")
-                }
+            let trim = async move { assert_eq!(log.trim(20).await.unwrap().start, 20) };
+            spawn_after(&world.sim, Duration::from_millis(delay_ms), trim);
+            if scrubs {
+                let found = scrub_and_count_damaged_and_unchecked(&node).await;
+                assert_eq!(found, (0, 0), "{delay_ms}");
+            } else {
+                assert_eq!(node.log.losses(LossQuery::All).await.unwrap(), [], "{delay_ms}");
             }
             world.sleep_secs(2).await;
             assert_eq!(node.tier_stats().damaged_objects, 0, "{delay_ms}");
@@ -65,13 +51,8 @@ fn a_scrub_counts_objects_as_unchecked_not_damaged_if_the_whole_bucket_appears_e
             assert_eq!(node.tier_stats().damaged_objects, 0);
             world.store.with(|stored| *stored = objects);
             world.sleep_secs(30).await;
-            assert_eq!(
-                (
-                    node.tier_stats().damaged_objects,
-                    scrub_and_count_damaged_and_unchecked(&node).await
-                ),
-                (0, (0, 0))
-            );
+            assert_eq!(node.tier_stats().damaged_objects, 0);
+            assert_eq!(scrub_and_count_damaged_and_unchecked(&node).await, (0, 0));
             node.assert_serves(&model).await;
         });
     }
@@ -85,11 +66,8 @@ fn an_outage_that_ends_during_a_scrub_is_not_reported_as_damage() {
             let (node, _) = world.start_with_evicted_segments(2).await;
             let store = world.store.clone();
             let objects = world.store.with(std::mem::take);
-            spawn_after_delay(
-                &world,
-                delay_ms,
-                async move { store.with(|stored| *stored = objects) },
-            );
+            let restore = async move { store.with(|stored| *stored = objects) };
+            spawn_after(&world.sim, Duration::from_millis(delay_ms), restore);
             assert_eq!(scrub_and_count_damaged_and_unchecked(&node).await.0, 0, "{delay_ms}");
         });
     }

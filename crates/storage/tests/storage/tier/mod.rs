@@ -19,12 +19,14 @@ mod store_failures;
 mod unlisted_objects;
 
 use std::cell::Cell;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use corelog_format::FileKind;
 use corelog_format::tier::{
-    Owner, RemoteCatalog, RemoteManifest, RemotePartition, generation_of_key, manifest_key,
+    MANIFEST_COPY_FILE, Owner, RemoteCatalog, RemoteManifest, RemotePartition, generation_of_key,
+    manifest_key,
 };
 use corelog_io::sim::{SimStore, StoreFault, StoreOp};
 use corelog_storage::{Bucket, Ownership, TierConfig, TierError, TierStats};
@@ -47,6 +49,12 @@ struct TestNode {
     ownership: Arc<Ownership>,
 }
 
+type DiskSnapshot = Vec<(Vec<u8>, PathBuf)>;
+
+fn manifest_copy_path() -> PathBuf {
+    partition_file(MANIFEST_COPY_FILE)
+}
+
 impl TestWorld {
     /// Creates a fixture in which segments are sealed after half a second, and evicted as soon as
     /// they are published.
@@ -62,21 +70,26 @@ impl TestWorld {
 
     /// Opens the partition without claiming the bucket.
     async fn open_node_without_claiming_bucket(&self) -> TestNode {
-        let shared = Shared::new(self.sim.platform().clone(), SharedLimits::default());
+        self.open_node_on(default_shared(&self.sim)).await
+    }
+
+    /// Opens the partition as a replica, without claiming the bucket.
+    async fn open_replica_node(&self) -> TestNode {
+        let shared = default_shared(&self.sim);
+        shared.open_as_replicas();
+        self.open_node_on(shared).await
+    }
+
+    async fn open_node_on(&self, shared: Shared<SimPlatform>) -> TestNode {
         let ownership = Arc::default();
         shared.use_tier(self.store.shared(), Arc::clone(&ownership), self.config.clone());
-        let (log, _) =
-            Log::open(shared.clone(), default_location(), LogConfig::default()).await.unwrap();
+        let log = open_at(&shared, default_location(), LogConfig::default()).await;
         TestNode { log, shared, ownership }
     }
 
     async fn claim_bucket(&self, node: &TestNode) -> Result<Bucket, TierError> {
-        let mut bucket = Bucket::new(
-            self.store.shared(),
-            Arc::clone(&node.ownership),
-            self.bucket_owner.get(),
-            0,
-        );
+        let ownership = Arc::clone(&node.ownership);
+        let mut bucket = Bucket::new(self.store.shared(), ownership, self.bucket_owner.get(), 0);
         let remote_partition = RemotePartition {
             stream: 1,
             topic: 2,
@@ -106,6 +119,13 @@ impl TestWorld {
         node
     }
 
+    /// Starts a node, and gives its background work `seconds` to run.
+    async fn start_node_and_wait(&self, seconds: u64) -> TestNode {
+        let node = self.start_node().await;
+        self.sleep_secs(seconds).await;
+        node
+    }
+
     async fn sleep_secs(&self, seconds: u64) {
         self.sim.clock().sleep(Duration::from_secs(seconds)).await;
     }
@@ -120,19 +140,46 @@ impl TestWorld {
         len: usize,
     ) {
         for _ in 0..batches {
-            let bytes = batch(model.end_offset(), &[len, len]);
-            model.push(bytes.clone(), append_and_flush(&node.log, &bytes, Ack::Durable).await);
+            model.append(&node.log, batch(model.end_offset(), &[len, len]), Ack::Durable).await;
         }
         self.sleep_secs(2).await;
     }
 
-    /// Starts a node with `count` evicted segments of ten messages each.
-    async fn start_with_evicted_segments(&self, count: usize) -> (TestNode, LogModel) {
-        let node = self.start_node().await;
+    /// Calls `append_segment` `count` times on an empty log.
+    async fn append_segments(
+        &self,
+        node: &TestNode,
+        count: usize,
+        batches: usize,
+        len: usize,
+    ) -> LogModel {
         let mut model = LogModel::default();
         for _ in 0..count {
-            self.append_segment(&node, &mut model, 5, 1_000).await;
+            self.append_segment(node, &mut model, batches, len).await;
         }
+        model
+    }
+
+    async fn start_with_segments(
+        &self,
+        count: usize,
+        batches: usize,
+        len: usize,
+    ) -> (TestNode, LogModel) {
+        let node = self.start_node().await;
+        let model = self.append_segments(&node, count, batches, len).await;
+        (node, model)
+    }
+
+    async fn create_closed_log_with_evicted_segments(&self, count: usize) -> LogModel {
+        let (node, model) = self.start_with_evicted_segments(count).await;
+        node.log.close().await.unwrap();
+        model
+    }
+
+    /// Starts a node with `count` evicted segments of ten messages each.
+    async fn start_with_evicted_segments(&self, count: usize) -> (TestNode, LogModel) {
+        let (node, model) = self.start_with_segments(count, 5, 1_000).await;
         assert_eq!(node.tier_stats().evicted_segments, count as u64);
         (node, model)
     }
@@ -146,12 +193,7 @@ impl TestWorld {
 
     /// Starts a node with three published segments of ten messages each. A batch has 2,352 bytes.
     async fn start_with_published_segments(&self) -> (TestNode, LogModel) {
-        let node = self.start_node().await;
-        let mut model = LogModel::default();
-        for _ in 0..3 {
-            self.append_segment(&node, &mut model, 5, 1_000).await;
-        }
-        (node, model)
+        self.start_with_segments(3, 5, 1_000).await
     }
 
     /// Publishes three segments of ten messages each, and closes the log.
@@ -159,6 +201,39 @@ impl TestWorld {
         let (node, model) = self.start_with_published_segments().await;
         node.log.close().await.unwrap();
         model
+    }
+
+    fn snapshot_disk(&self) -> DiskSnapshot {
+        let disk = self.sim.disk();
+        disk.files().into_iter().map(|file| (disk.contents(&file).unwrap(), file)).collect()
+    }
+
+    fn restore_disk(&self, files: &DiskSnapshot) {
+        let disk = self.sim.disk();
+        disk.files().iter().for_each(|file| disk.delete(file).unwrap());
+        files.iter().for_each(|(bytes, file)| disk.put(file, bytes).unwrap());
+    }
+
+    fn delete_local_file(&self, name: &str) {
+        self.sim.disk().delete(partition_file(name)).unwrap();
+    }
+
+    /// Deletes the bucket's manifest and its local copy.
+    fn lose_bucket_manifest_and_copy(&self) {
+        self.remove_object(&manifest_key(3));
+        self.delete_local_file(MANIFEST_COPY_FILE);
+    }
+
+    fn flip_bit_in_segment_object(&self, segment: usize, byte: usize) {
+        damage::modify_object(self, &self.object_key(segment, FileKind::Log), |it| it[byte] ^= 1);
+    }
+
+    /// Makes the store refuse to write the objects whose keys end with `suffix`.
+    fn refuse_writes_of(&self, suffix: &'static str) {
+        self.store.set_rule(move |op, key| {
+            (matches!(op, StoreOp::Put | StoreOp::PutIf) && key.ends_with(suffix))
+                .then_some(StoreFault::Fail(Duration::ZERO))
+        });
     }
 
     fn read_object(&self, key: &str) -> Vec<u8> {

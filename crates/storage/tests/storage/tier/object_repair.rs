@@ -6,8 +6,8 @@ use corelog_format::{FileKind, gap_file_name};
 use corelog_io::sim::{StoreFault, StoreOp};
 use corelog_storage::{claim_partition, recorded_gaps};
 
-use super::TestWorld;
 use super::damage::{modify_object, offset_ranges_reported_corrupt, simulate_lossy_repair};
+use super::{TestWorld, manifest_copy_path};
 use crate::common::*;
 
 const OBJECT_DAMAGE_KINDS: [fn(&TestWorld, &str); 3] = [
@@ -33,14 +33,10 @@ fn a_damaged_object_is_uploaded_again_before_its_file_is_evicted() {
             is_file_damaged.then(|| world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap());
             world.append_segment(&node, &mut model, 5, 1_000).await;
             world.sleep_secs(30).await;
-            assert_eq!(
-                (segment_offsets(&world.sim), world.object_count()),
-                (vec![10, 20, 30, 40], 8)
-            );
-            assert_eq!(
-                (node.tier_stats().repaired_objects, node.tier_stats().damaged_objects),
-                (1, 0)
-            );
+            assert_eq!(segment_offsets(&world.sim), vec![10, 20, 30, 40]);
+            assert_eq!(world.object_count(), 8);
+            assert_eq!(node.tier_stats().repaired_objects, 1);
+            assert_eq!(node.tier_stats().damaged_objects, 0);
             node.assert_serves(&model).await;
         });
     }
@@ -73,10 +69,8 @@ fn a_scrub_restores_segment_objects_indexes_and_the_bucket_manifest() {
                 || [world.object_key(0, FileKind::Log), world.object_key(1, FileKind::Index)];
             let before = keys().map(|key| world.read_object(&key));
             keys().iter().for_each(|key| damage(&world, key));
-            assert!(matches!(
-                scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await,
-                (1, 1) | (2, 2)
-            ));
+            let found = scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await;
+            assert!(matches!(found, (1, 1) | (2, 2)));
             assert_eq!(node.tier_stats().repaired_objects, 2);
             damage(&world, &manifest_key(3));
             scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await;
@@ -90,21 +84,14 @@ fn a_scrub_reports_an_evicted_segments_missing_object_until_it_is_restored() {
     let world = TestWorld::new();
     world.sim.run(async {
         let (node, _) = world.start_with_evicted_segments(2).await;
-        assert_eq!(
-            (
-                scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await,
-                node.tier_stats().verified_bytes
-            ),
-            ((0, 0), 0)
-        );
+        assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await, (0, 0));
+        assert_eq!(node.tier_stats().verified_bytes, 0);
         let key = world.object_key(0, FileKind::Log);
         let object = world.read_object(&key);
         world.remove_object(&key);
         for damaged in [1, 0] {
-            assert_eq!(
-                scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await,
-                (damaged, 0)
-            );
+            let found = scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await;
+            assert_eq!(found, (damaged, 0));
             world.sleep_secs(1).await;
             assert_eq!(node.tier_stats().damaged_objects, damaged);
             world.store.with(|objects| objects.insert(key.clone(), object.clone().into()));
@@ -130,9 +117,8 @@ fn a_lost_bucket_manifest_without_a_local_copy_is_rebuilt_from_the_objects() {
             if is_restore {
                 claim_partition(&*world.store.shared(), 3, 99).await.unwrap();
             } else {
-                world.sim.disk().delete(default_location().dir.join(MANIFEST_COPY_FILE)).unwrap();
-                let node = world.start_node().await;
-                world.sleep_secs(20).await;
+                world.delete_local_file(MANIFEST_COPY_FILE);
+                let node = world.start_node_and_wait(20).await;
                 node.assert_serves(&model).await;
             }
             assert_eq!(world.bucket_manifest().segments, before);
@@ -162,7 +148,7 @@ fn a_gap_that_the_operator_accepted_is_recorded_in_the_bucket_and_not_counted_as
         world.append_segment(&node, &mut LogModel::default(), 5, 1_000).await;
         node.log.close().await.unwrap();
         simulate_lossy_repair(&world, 0, 2);
-        world.sim.disk().put(default_location().dir.join(gap_file_name(&(4..6))), &[]).unwrap();
+        world.sim.disk().put(partition_file(gap_file_name(&(4..6))), &[]).unwrap();
         let node = world.start_node().await;
         assert_eq!(offset_ranges_reported_corrupt(&node).await, []);
         world.sleep_secs(20).await;
@@ -177,9 +163,7 @@ fn one_corrupted_read_does_not_lose_the_only_copy_of_a_segment() {
     let mut world = TestWorld::without_eviction();
     world.config.local_age = Some(Duration::from_secs(20));
     world.sim.run(async {
-        let node = world.start_node().await;
-        let mut model = LogModel::default();
-        world.append_segment(&node, &mut model, 1, 1_000).await;
+        let (node, model) = world.start_with_segments(1, 1, 1_000).await;
         world.remove_object(&world.object_key(0, FileKind::Log));
         let misread = world.sim.disk().inject(Fault::flip_read().of(IoOp::Read).on(".log"));
         world.sleep_secs(60).await;
@@ -204,7 +188,7 @@ fn a_rebuilt_manifest_omits_uploads_by_a_former_owner_after_a_restore() {
 #[test]
 fn a_reader_with_an_outdated_manifest_copy_finds_a_replaced_object() {
     let world = world_keeping_three_local_segments();
-    let copy = default_location().dir.join(MANIFEST_COPY_FILE);
+    let copy = manifest_copy_path();
     world.sim.run(async {
         let (node, mut model) = world.start_with_published_segments().await;
         let older = world.sim.disk().contents(&copy).unwrap();

@@ -47,10 +47,8 @@ fn polls_return_the_same_results_before_and_after_eviction() {
             assert!(poll(&node.log, *from, 1, 1 << 20).await.unwrap() == before, "{from:?}");
         }
         let sliced = poll(&node.log, From::Offset(1), 4, 1 << 20).await.unwrap();
-        assert_eq!(
-            sliced.batches().iter().map(|b| b.header().message_count).collect::<Vec<_>>(),
-            [1, 2, 1]
-        );
+        let counts = Vec::from_iter(sliced.batches().iter().map(|it| it.header().message_count));
+        assert_eq!(counts, [1, 2, 1]);
         node.assert_serves(&model).await;
     });
 }
@@ -65,17 +63,13 @@ fn concurrent_readers_fetch_little_extra_data_and_respect_the_cache_limit() {
         let mut world = TestWorld::new();
         world.config.cache_bytes = cache_mib << 20;
         world.sim.run(async {
-            let node = world.start_node().await;
-            let mut model = LogModel::default();
-            world.append_segment(&node, &mut model, 1_600, 32_700).await;
+            let (node, _) = world.start_with_segments(1, 1_600, 32_700).await;
             world.sleep_secs(5).await;
             let node = &node;
             let read = async |reader: u64| {
                 for batch in reader * apart..reader * apart + batches_per_reader {
-                    assert_eq!(
-                        poll(&node.log, From::Offset(2 * batch), 2, 1).await.unwrap().message_count,
-                        2
-                    );
+                    let got = poll(&node.log, From::Offset(2 * batch), 2, 1).await.unwrap();
+                    assert_eq!(got.message_count, 2);
                     assert!(node.tier_stats().cache_bytes <= (cache_mib as u64 + 1) << 20);
                 }
             };
@@ -108,15 +102,11 @@ fn a_partly_cached_short_segment_can_be_read_to_its_end() {
     let mut world = TestWorld::new();
     world.config.cache_bytes = 2 << 20;
     world.sim.run(async {
-        let node = world.start_node().await;
-        let mut model = LogModel::default();
-        for _ in 0..6 {
-            world.append_segment(&node, &mut model, 10, 40_000).await;
-        }
+        let (node, _) = world.start_with_segments(6, 10, 40_000).await;
         join_all((0..6).map(|segment| poll(&node.log, From::Offset(20 * segment + 4), 1, 1))).await;
         world.sleep_secs(10).await;
         let before = node.tier_stats().fetches;
-        assert_eq!(poll(&node.log, From::Offset(119), 1, 1).await.unwrap().next_offset, 120);
+        assert_eq!(poll_one(&node.log, From::Offset(119)).await.next_offset, 120);
         assert_eq!(node.tier_stats().fetches, before + 1);
     });
 }

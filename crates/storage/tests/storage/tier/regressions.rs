@@ -1,17 +1,10 @@
 //! Regression tests for combinations of outdated manifests, damage and crashes that the simulator
 //! found.
 
-use std::path::PathBuf;
-
-use corelog_format::tier::MANIFEST_COPY_FILE;
 use corelog_storage::MANIFEST_FILE;
 
 use super::damage::modify_object;
 use super::*;
-
-fn manifest_copy_path() -> PathBuf {
-    default_location().dir.join(MANIFEST_COPY_FILE)
-}
 
 fn overwrite_bucket_manifest(world: &TestWorld, manifest: &RemoteManifest) {
     modify_object(world, &manifest_key(3), |bytes| *bytes = manifest.encode());
@@ -20,6 +13,11 @@ fn overwrite_bucket_manifest(world: &TestWorld, manifest: &RemoteManifest) {
 /// Delays the next repair by two seconds, so that a poll still finds the segment damaged.
 fn delay_repair(world: &TestWorld) {
     world.sim.disk().inject(Fault::delay(Duration::from_secs(2)).of(IoOp::Write).on("repair.tmp"));
+}
+
+/// Starts a node, and asserts that it serves `model` once its background work is done.
+fn assert_serves_after_restart(world: &TestWorld, model: &LogModel) {
+    world.sim.run(async { world.start_node_and_wait(20).await.assert_serves(model).await });
 }
 
 /// Creates a closed log with three evicted segments.
@@ -39,8 +37,7 @@ fn world_with_replaced_object() -> (TestWorld, LogModel, RemoteManifest) {
     world.remove_object(&world.object_key(1, FileKind::Log));
     world.config.local_bytes = 0;
     world.sim.run(async {
-        let node = world.start_node().await;
-        world.sleep_secs(20).await;
+        let node = world.start_node_and_wait(20).await;
         node.log.close().await.unwrap();
     });
     assert_eq!(segment_offsets(&world.sim), [30]);
@@ -55,9 +52,8 @@ fn a_poll_of_a_replaced_object_waits_until_a_lost_manifest_is_rebuilt() {
     world.remove_object(&manifest_key(3));
     // `open_node_without_claiming_bucket` does not register the node as the bucket's owner, so a
     // poll is the first operation that reads the bucket.
-    world
-        .sim
-        .run(async { world.open_node_without_claiming_bucket().await.assert_serves(&model).await });
+    let node = world.sim.run(world.open_node_without_claiming_bucket());
+    world.sim.run(node.assert_serves(&model));
 }
 
 #[test]
@@ -81,11 +77,7 @@ fn an_outdated_manifest_does_not_lose_evicted_objects_of_an_earlier_generation()
     outdated.generation = unlisted[0].generation + 1;
     overwrite_bucket_manifest(&world, &outdated);
     world.sim.disk().delete(manifest_copy_path()).unwrap();
-    world.sim.run(async {
-        let node = world.start_node().await;
-        world.sleep_secs(20).await;
-        node.assert_serves(&model).await;
-    });
+    assert_serves_after_restart(&world, &model);
     assert_eq!(world.bucket_manifest().segments[1..], unlisted);
 }
 
@@ -108,11 +100,7 @@ fn if_an_outdated_manifest_lists_a_missing_upload_an_earlier_upload_is_used_inst
         if is_copy_outdated {
             world.sim.disk().put(manifest_copy_path(), &outdated.encode()).unwrap();
         }
-        world.sim.run(async {
-            let node = world.start_node().await;
-            world.sleep_secs(20).await;
-            node.assert_serves(&model).await;
-        });
+        assert_serves_after_restart(&world, &model);
         assert_eq!(world.bucket_manifest().segments, uploaded);
     }
 }
@@ -131,11 +119,7 @@ fn if_an_outdated_manifest_lists_a_damaged_upload_an_intact_earlier_one_is_used_
     }
     modify_object(&world, &outdated.segments[1].key(3, FileKind::Log), |log| log[3_000] ^= 1);
     overwrite_bucket_manifest(&world, &outdated);
-    world.sim.run(async {
-        let node = world.start_node().await;
-        world.sleep_secs(20).await;
-        node.assert_serves(&model).await;
-    });
+    assert_serves_after_restart(&world, &model);
     assert_eq!(world.bucket_manifest().segments, uploaded);
 }
 
@@ -154,8 +138,7 @@ fn a_half_deleted_upload_is_not_published_again_from_an_outdated_manifest() {
             fails.then_some(StoreFault::Fail(Duration::ZERO))
         });
         let run = async || {
-            let node = world.start_node().await;
-            world.sleep_secs(20).await;
+            let node = world.start_node_and_wait(20).await;
             node.assert_serves(&model).await;
             node.log.close().await.unwrap();
             node.tier_stats()
@@ -184,14 +167,12 @@ fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
         assert!(sim.run_until_halt(1 << 24, async { node.log.trim(10).await }).is_none());
         disk.process_kill(seed);
         drop(node);
-        let start = sim.run(world.open_node_without_claiming_bucket()).log.watermarks().start();
+        let recovered_start =
+            || sim.run(world.open_node_without_claiming_bucket()).log.watermarks().start();
+        let start = recovered_start();
         visible += u32::from(start == 10);
         disk.power_cut(seed + 100);
-        assert_eq!(
-            sim.run(world.open_node_without_claiming_bucket()).log.watermarks().start(),
-            start,
-            "seed {seed}"
-        );
+        assert_eq!(recovered_start(), start, "seed {seed}");
     }
     assert!(visible > 0);
 }
@@ -220,7 +201,7 @@ fn a_repair_succeeds_despite_store_errors_before_the_manifest_is_read() {
 fn a_timestamp_lookup_past_a_lost_segment_returns_no_batch_older_than_requested() {
     let mut world = TestWorld::without_eviction();
     world.sim.run(world.create_closed_log_with_published_segments());
-    world.sim.disk().delete(default_location().dir.join(MANIFEST_FILE)).unwrap();
+    world.sim.disk().delete(manifest_path()).unwrap();
     world.config.seal_after = None;
     let last = world.sim.run(async {
         let node = world.start_node().await;
@@ -239,7 +220,7 @@ fn a_timestamp_lookup_past_a_lost_segment_returns_no_batch_older_than_requested(
         assert!(node.log.stats().corrupt_reads > 0, "the lookup has met the loss");
         assert!(matches!(served, Ok(0) | Err(PollError::Corrupt { .. })), "{served:?}");
         world.sleep_secs(20).await;
-        assert_eq!(poll(&node.log, from, 1, 1).await.unwrap().message_count, 0);
+        assert_eq!(poll_one(&node.log, from).await.message_count, 0);
     });
 }
 
@@ -249,14 +230,12 @@ fn a_lookup_by_time_succeeds_despite_a_damaged_file_and_a_damaged_next_object() 
     world.sim.run(async {
         let wanted = world.create_closed_log_with_published_segments().await.batches[5].1;
         world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
-        modify_object(&world, &world.object_key(1, FileKind::Log), |log| log[1_000] ^= 1);
+        world.flip_bit_in_segment_object(1, 1_000);
         delay_repair(&world);
         let node = world.start_node().await;
-        let got = poll(&node.log, From::Timestamp(wanted.base_timestamp), 1, 1).await.unwrap();
-        assert_eq!(
-            (got.next_offset, node.log.stats().repaired_segments),
-            (wanted.base_offset + 1, 1)
-        );
+        let got = poll_one(&node.log, From::Timestamp(wanted.base_timestamp)).await;
+        assert_eq!(got.next_offset, wanted.base_offset + 1);
+        assert_eq!(node.log.stats().repaired_segments, 1);
     });
 }
 
@@ -269,8 +248,7 @@ fn a_transient_read_corruption_does_not_trigger_the_repair_of_an_intact_file() {
             let disk = world.sim.disk();
             disk.put(log_file(10).with_extension("damaged"), b"").unwrap();
             disk.inject(Fault::flip_read().of(IoOp::Read).on("10.log").from_nth(nth));
-            let node = world.start_node().await;
-            world.sleep_secs(5).await;
+            let node = world.start_node_and_wait(5).await;
             assert!(!disk.exists(log_file(10).with_extension("damaged")));
             assert_eq!(node.log.stats().repaired_segments, 0, "read {nth}");
         });
@@ -295,7 +273,7 @@ fn assert_poll_of_poisoned_partition_fails_immediately(world: &TestWorld) {
         let clock = world.sim.clock();
         let node = world.open_node_without_claiming_bucket().await;
         disk.inject(Fault::fail(corelog_io::sim::errno::EIO).of(IoOp::Write).on("30.log"));
-        crate::common::append(&node.log, &batch(1, &[10]), Ack::Written);
+        append(&node.log, &batch(1, &[10]), Ack::Written);
         node.log.flush(Ack::Written).await.unwrap_err();
         let began = clock.elapsed();
         let polled = poll(&node.log, From::Offset(10), 1, 1).await.map(drop);

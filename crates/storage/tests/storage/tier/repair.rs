@@ -5,19 +5,16 @@ use std::sync::Arc;
 use corelog_format::tier::{MANIFEST_COPY_FILE, manifest_key};
 use corelog_format::{FileKind, gap_file_name};
 use corelog_io::sim::SimDisk;
-use corelog_storage::{OnGap, Policy};
+use corelog_storage::OnGap;
 
 use super::damage::{modify_object, offset_ranges_reported_corrupt, simulate_lossy_repair};
-use super::{TestNode, TestWorld};
+use super::{TestWorld, manifest_copy_path};
 use crate::common::*;
 use crate::replica::append_up_to;
 use crate::replica::holes::FakePeer;
 
 fn segment_contents(world: &TestWorld) -> Vec<Vec<u8>> {
-    segment_offsets(&world.sim)
-        .into_iter()
-        .map(|segment| world.sim.disk().contents(log_file(segment)).unwrap())
-        .collect()
+    files_ending_with(&world.sim, ".log").into_values().collect()
 }
 
 const FILE_DAMAGE_KINDS: [fn(&SimDisk, u64); 6] = [
@@ -43,11 +40,9 @@ fn damaged_segments_are_served_and_repaired_whichever_manifests_are_lost() {
                 let before = segment_contents(&world);
                 let listed = world.bucket_manifest().segments;
                 damage(disk, log);
-                (manifests & 1 > 0)
-                    .then(|| disk.delete(default_location().dir.join(MANIFEST_COPY_FILE)).unwrap());
+                (manifests & 1 > 0).then(|| world.delete_local_file(MANIFEST_COPY_FILE));
                 (manifests & 2 > 0).then(|| world.remove_object(&manifest_key(3)));
-                (manifests & 4 > 0)
-                    .then(|| disk.delete(default_location().dir.join("manifest")).unwrap());
+                (manifests & 4 > 0).then(|| world.delete_local_file("manifest"));
                 let node = world.start_node().await;
                 node.assert_serves(&model).await;
                 world.sleep_secs(20).await;
@@ -55,10 +50,8 @@ fn damaged_segments_are_served_and_repaired_whichever_manifests_are_lost() {
                 let is_evicted = (kind, log) == (5, 0) && manifests & 4 > 0;
                 assert!(segment_contents(&world) == before[usize::from(is_evicted)..]);
                 assert!(is_evicted || world.bucket_manifest().segments == listed);
-                assert_eq!(
-                    (node.shared.damaged_segments(), node.tier_stats().failing_partitions),
-                    (0, 0)
-                );
+                assert_eq!(node.shared.damaged_segments(), 0);
+                assert_eq!(node.tier_stats().failing_partitions, 0);
                 node.assert_serves(&model).await;
             });
         }
@@ -74,7 +67,7 @@ fn missing_files_are_rebuilt_as_they_were_published_even_if_the_manifest_copy_is
         let before = segment_contents(&world);
         let mut outdated = world.bucket_manifest();
         outdated.segments.truncate(1);
-        disk.put(default_location().dir.join(MANIFEST_COPY_FILE), &outdated.encode()).unwrap();
+        disk.put(manifest_copy_path(), &outdated.encode()).unwrap();
         for segment in [0, 10, 20] {
             disk.delete(log_file(segment)).unwrap();
         }
@@ -102,8 +95,7 @@ fn a_scrub_repairs_unpolled_damage_and_quarantines_the_original() {
             let damaged = disk.contents(log_file(10)).unwrap_or_default();
             assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, 1 << 20).await, (1, 1));
             assert!(segment_contents(&world) == before);
-            let kept =
-                disk.contents(default_location().dir.join("quarantine/00000000000000000010.log.0"));
+            let kept = disk.contents(partition_file("quarantine/00000000000000000010.log.0"));
             assert!(kept.unwrap_or_default() == damaged);
         });
     }
@@ -118,14 +110,12 @@ fn unreadable_sectors_are_replaced_and_a_lookup_by_time_uses_the_bucket() {
         let node = world.start_node().await;
         let backup = node.log.snapshot().await.unwrap();
         let time = model.batches[1].1.base_timestamp;
-        assert_eq!(poll(&node.log, From::Timestamp(time), 1, 1).await.unwrap().next_offset, 3);
+        assert_eq!(poll_one(&node.log, From::Timestamp(time)).await.next_offset, 3);
         drop(backup);
         world.sleep_secs(2).await;
         let before = segment_contents(&world);
-        world
-            .sim
-            .disk()
-            .inject(Fault::fail(5).of(IoOp::Read).on("10.log").over(4096..8192).for_ever());
+        let unreadable = Fault::fail(errno::EIO).of(IoOp::Read).on("10.log").over(4096..8192);
+        world.sim.disk().inject(unreadable.for_ever());
         assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, 1 << 20).await, (1, 1));
         assert!(segment_contents(&world) == before);
     });
@@ -143,11 +133,7 @@ fn a_crash_at_any_step_of_a_repair_leaves_the_old_or_the_new_file() {
         let damaged = segment_contents(&world);
         let ended = world.sim.run_until_halt(steps, node.log.scrub(10, u64::MAX));
         drop(node);
-        if is_power_cut {
-            disk.power_cut(steps)
-        } else {
-            disk.process_kill(steps)
-        }
+        crash(&world.sim, is_power_cut, steps);
         world.sim.run(async {
             let node = world.open_node_without_claiming_bucket().await;
             assert!([&intact, &damaged].contains(&&segment_contents(&world)), "step {steps}");
@@ -177,9 +163,7 @@ fn a_repair_is_postponed_by_a_store_outage_a_full_disk_or_a_running_backup() {
         disk.set_capacity(disk.used());
         world.clear_store_faults();
         world.sleep_secs(60).await;
-        let mut policy = Policy::default();
-        policy.on_gap = OnGap::Skip;
-        node.log.set_policy(policy);
+        set_policy_with(&node.log, |policy| policy.on_gap = OnGap::Skip);
         node.assert_serves(&model).await;
         let backup = node.log.snapshot().await.unwrap();
         disk.set_capacity(u64::MAX);
@@ -197,33 +181,28 @@ fn a_repair_is_abandoned_when_its_segment_is_trimmed() {
     world.sim.run(async {
         world.create_closed_log_with_published_segments().await;
         FILE_DAMAGE_KINDS[0](world.sim.disk(), 0);
-        world
-            .sim
-            .disk()
-            .inject(Fault::delay(Duration::from_secs(5)).of(IoOp::Write).on("repair.tmp"));
+        let slow = Fault::delay(Duration::from_secs(5)).of(IoOp::Write).on("repair.tmp");
+        world.sim.disk().inject(slow);
         let node = world.start_node().await;
         assert_eq!(offset_ranges_reported_corrupt(&node).await, []);
         world.sleep_secs(1).await;
         node.log.trim(10).await.unwrap();
         world.sleep_secs(20).await;
-        assert_eq!(
-            (segment_offsets(&world.sim), node.shared.damaged_segments()),
-            (vec![10, 20, 30], 0)
-        );
-        assert!(!world.sim.disk().exists(default_location().dir.join("repair.tmp")));
+        assert_eq!(segment_offsets(&world.sim), vec![10, 20, 30]);
+        assert_eq!(node.shared.damaged_segments(), 0);
+        assert!(!world.sim.disk().exists(partition_file("repair.tmp")));
     });
 }
 
 #[test]
 fn offsets_accepted_as_lost_are_restored_if_the_bucket_has_them() {
     let world = TestWorld::without_eviction();
-    let gap = default_location().dir.join(gap_file_name(&(14..16)));
+    let gap = partition_file(gap_file_name(&(14..16)));
     world.sim.run(async {
         let model = world.create_closed_log_with_published_segments().await;
         simulate_lossy_repair(&world, 10, 2);
         world.sim.disk().put(&gap, &[]).unwrap();
-        let node = world.start_node().await;
-        world.sleep_secs(5).await;
+        let node = world.start_node_and_wait(5).await;
         assert!(!world.sim.disk().exists(&gap));
         // Damage the second segment's object by emptying it. The lossy repair above split that
         // segment into two local files, so the scrub replaces the object with two uploads.
@@ -241,7 +220,7 @@ fn polls_report_as_corrupt_only_the_batches_lost_from_both_disk_and_bucket() {
     world.sim.run(async {
         world.create_closed_log_with_published_segments().await;
         world.sim.disk().delete(log_file(10)).unwrap();
-        modify_object(&world, &world.object_key(1, FileKind::Log), |log| log[3_000] ^= 1);
+        world.flip_bit_in_segment_object(1, 3_000);
         assert_eq!(offset_ranges_reported_corrupt(&world.start_node().await).await, [(12, 14)]);
     });
 }
@@ -249,12 +228,7 @@ fn polls_report_as_corrupt_only_the_batches_lost_from_both_disk_and_bucket() {
 #[test]
 fn a_revocable_snapshot_does_not_delay_the_eviction_that_ends_a_refill() {
     let start_replica = async |world: &TestWorld| {
-        let shared = Shared::new(world.sim.platform().clone(), SharedLimits::default());
-        let ownership = Arc::default();
-        shared.open_as_replicas();
-        shared.use_tier(world.store.shared(), Arc::clone(&ownership), world.config.clone());
-        let opened = Log::open(shared.clone(), default_location(), LogConfig::default()).await;
-        let node = TestNode { log: opened.unwrap().0, shared, ownership };
+        let node = world.open_replica_node().await;
         node.log.set_visible(12);
         node
     };

@@ -13,15 +13,9 @@ async fn start_replica(world: &TestWorld) -> TestNode {
 }
 
 async fn start_replica_with_visible_end_offset(world: &TestWorld, visible: u64) -> TestNode {
-    let shared = Shared::new(world.sim.platform().clone(), SharedLimits::default());
-    let ownership = Arc::default();
-    shared.open_as_replicas();
-    shared.use_tier(world.store.shared(), Arc::clone(&ownership), world.config.clone());
-    let (log, _) =
-        Log::open(shared.clone(), default_location(), LogConfig::default()).await.unwrap();
-    log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
-    log.set_visible(visible);
-    let node = TestNode { log, shared, ownership };
+    let node = world.open_replica_node().await;
+    node.log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
+    node.log.set_visible(visible);
     world.claim_bucket(&node).await.unwrap();
     node
 }
@@ -39,23 +33,15 @@ async fn assert_whole_log_is_in_bucket(world: &TestWorld, node: &TestNode, case:
     node.log.set_repair_source(None);
     let manifest = world.bucket_manifest();
     let end = node.log.bounds().end;
-    assert_eq!(
-        (manifest.start, manifest.end(), segment_offsets(&world.sim)),
-        (0, end, vec![end]),
-        "{case}"
-    );
-    assert_eq!(
-        (node.log.bounds().start, missing_offset_ranges(&node.log).await),
-        (0, vec![]),
-        "{case}"
-    );
+    assert_eq!(manifest.start, 0, "{case}");
+    assert_eq!(manifest.end(), end, "{case}");
+    assert_eq!(segment_offsets(&world.sim), vec![end], "{case}");
+    assert_eq!(node.log.bounds().start, 0, "{case}");
+    assert_eq!(missing_offset_ranges(&node.log).await, vec![], "{case}");
     assert!(manifest.segments.iter().all(|segment| !segment.is_damaged), "{case}");
     assert_eq!(world.object_count(), 2 * manifest.segments.len(), "{case}");
-    assert_eq!(
-        (node.tier_stats().failing_partitions, node.tier_stats().damaged_objects),
-        (0, 0),
-        "{case}"
-    );
+    assert_eq!(node.tier_stats().failing_partitions, 0, "{case}");
+    assert_eq!(node.tier_stats().damaged_objects, 0, "{case}");
 }
 
 #[test]
@@ -65,17 +51,11 @@ fn lost_and_damaged_objects_are_served_and_restored_from_a_peer() {
         let node = start_replica(&world).await;
         append_segments(&world, &node, &[4, 8]).await;
         world.remove_object(&world.object_key(0, FileKind::Log));
-        let key = world.object_key(1, FileKind::Log);
-        let mut bytes = world.read_object(&key);
-        bytes[1_000] ^= 1;
-        world.store.with(|objects| objects.insert(key, bytes.into()));
+        world.flip_bit_in_segment_object(1, 1_000);
         let peer = FakePeer(|offset| (offset >= 6).then_some(SourceError::Damaged));
         node.log.set_repair_source(Some(Arc::new(peer)));
         for offset in [0, 4] {
-            assert_eq!(
-                poll(&node.log, From::Offset(offset), 1, 1).await.unwrap().next_offset,
-                offset + 1
-            );
+            assert_eq!(poll_one(&node.log, From::Offset(offset)).await.next_offset, offset + 1);
         }
         assert_whole_log_is_in_bucket(&world, &node, "after polls").await;
         node.log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
@@ -102,10 +82,8 @@ fn missing_offsets_are_uploaded_even_if_a_peer_supplies_them_only_after_a_restar
             append_segments(&world, &node, &[14]).await;
             world.sleep_secs(30).await;
             assert_eq!(world.bucket_manifest().end(), 14);
-            assert_eq!(
-                missing_offset_ranges(&node.log).await,
-                if case == "late" { vec![(0, 2), (8, 10)] } else { vec![] }
-            );
+            let expected = if case == "late" { vec![(0, 2), (8, 10)] } else { vec![] };
+            assert_eq!(missing_offset_ranges(&node.log).await, expected);
             node.log.close().await.unwrap();
             assert_whole_log_is_in_bucket(&world, &start_replica(&world).await, case).await;
         });
@@ -122,17 +100,13 @@ fn gaps_in_evicted_segments_count_as_missing_messages_until_a_peer_has_responded
         node.log = extend_with_missing_offsets(&node.log, 0, 12).await;
         append_segments(&world, &node, &[14]).await;
         world.sleep_secs(120).await;
-        assert_eq!(
-            (segment_offsets(&world.sim), node.log.stats().missing_messages),
-            (vec![14], 12)
-        );
+        assert_eq!(segment_offsets(&world.sim), vec![14]);
+        assert_eq!(node.log.stats().missing_messages, 12);
         let damaged = FakePeer(|offset| (offset < 2).then_some(SourceError::Damaged));
         node.log.set_repair_source(Some(Arc::new(damaged)));
         world.sleep_secs(120).await;
-        assert_eq!(
-            (missing_offset_ranges(&node.log).await, node.log.stats().missing_messages),
-            (vec![(0, 2)], 0)
-        );
+        assert_eq!(missing_offset_ranges(&node.log).await, vec![(0, 2)]);
+        assert_eq!(node.log.stats().missing_messages, 0);
     });
 }
 
@@ -189,12 +163,12 @@ fn cached_ranges_of_trimmed_objects_do_not_hide_restored_ones() {
             append_from_leader(&log, &small_batch(offset)).await.unwrap();
             world.sleep_secs(2).await;
         }
-        poll(&log, From::Offset(1), 1, 1).await.unwrap();
+        poll_one(&log, From::Offset(1)).await;
         log.trim(6).await.unwrap();
         world.sleep_secs(10).await;
         let log = extend_with_missing_offsets(&log, 0, 0).await;
         world.sleep_secs(10).await;
-        assert_eq!(poll(&log, From::Offset(5), 1, 1).await.unwrap().next_offset, 6);
+        assert_eq!(poll_one(&log, From::Offset(5)).await.next_offset, 6);
     });
 }
 
@@ -220,7 +194,7 @@ fn a_replica_reads_batches_that_only_the_bucket_holds_before_consumers_may_see_t
         assert_eq!(node.log.trim(4).await.unwrap().start, 4);
         extend_with_missing_offsets(&node.log, 0, 8).await.close().await.unwrap();
         world.store.with(|objects| *objects = with_hole);
-        world.sim.disk().delete(default_location().dir.join("tier-manifest")).unwrap();
+        world.delete_local_file("tier-manifest");
         let log = start_replica_with_visible_end_offset(&world, 0).await.log;
         log.set_repair_source(None);
         assert!(read_whole_log(&log).await.starts_with(&first));
@@ -244,11 +218,9 @@ fn a_restarted_replica_reads_its_whole_log_if_the_bucket_has_other_segment_bound
         node.log.trim(4).await.unwrap();
         extend_with_missing_offsets(&node.log, 0, 8).await.close().await.unwrap();
         world.store.with(|objects| *objects = published);
-        world.sim.disk().delete(default_location().dir.join("tier-manifest")).unwrap();
-        assert_eq!(
-            (segment_offsets(&world.sim), world.bucket_manifest().segments.len()),
-            (vec![4, 6, 8], 2)
-        );
+        world.delete_local_file("tier-manifest");
+        assert_eq!(segment_offsets(&world.sim), vec![4, 6, 8]);
+        assert_eq!(world.bucket_manifest().segments.len(), 2);
         let log = start_replica_with_visible_end_offset(&world, 0).await.log;
         log.set_repair_source(None);
         assert!(read_whole_log(&log).await == all);
@@ -263,11 +235,8 @@ fn retries_of_a_refused_upload_from_a_peer_add_no_objects() {
             let node = start_replica(&world).await;
             append_segments(&world, &node, &[4, 8]).await;
             world.remove_object(&world.object_key(0, FileKind::Log));
-            world.store.set_rule(move |op, key| {
-                (matches!(op, StoreOp::Put | StoreOp::PutIf) && key.ends_with(refused))
-                    .then_some(StoreFault::Fail(Duration::ZERO))
-            });
-            poll(&node.log, From::Offset(0), 1, 1).await.unwrap();
+            world.refuse_writes_of(refused);
+            poll_one(&node.log, From::Offset(0)).await;
             world.sleep_secs(60).await;
             assert!(node.tier_stats().errors > 5, "{refused}");
             assert!(world.object_count() <= 5, "{refused}: {}", world.object_count());

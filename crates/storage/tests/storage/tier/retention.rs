@@ -38,7 +38,7 @@ fn retention_covers_both_tiers_and_respects_consumers_and_the_grace_period() {
         node.log.store_offset(consumer(1), 19, Ack::Durable).await.unwrap();
         let trimmed = node.log.retain(rule).await.unwrap();
         assert_eq!((trimmed.start, trimmed.segments), (20, 2));
-        assert_eq!(poll(&node.log, From::Offset(0), 1, 1).await.unwrap().next_offset, 21);
+        assert_eq!(poll_one(&node.log, From::Offset(0)).await.next_offset, 21);
         world.sleep_secs(3).await;
         assert_eq!((world.bucket_manifest().start, world.object_count()), (20, 8));
         world.sleep_secs(4).await;
@@ -54,8 +54,7 @@ fn retention_covers_both_tiers_and_respects_consumers_and_the_grace_period() {
     });
     world.sim.disk().process_kill(1);
     world.sim.run(async {
-        let _node = world.start_node().await;
-        world.sleep_secs(10).await;
+        let _node = world.start_node_and_wait(10).await;
         assert_eq!((world.bucket_manifest().end(), world.object_count()), (40, 0));
     });
 }
@@ -71,10 +70,8 @@ fn consumer_offsets_are_published_at_most_once_per_period() {
             world.sleep_secs(1).await;
         }
         world.sleep_secs(600).await;
-        assert_eq!(
-            (world.bucket_manifest().sequence, world.bucket_manifest().offsets[0].offset),
-            (before + 1, 9)
-        );
+        assert_eq!(world.bucket_manifest().sequence, before + 1);
+        assert_eq!(world.bucket_manifest().offsets[0].offset, 9);
     });
 }
 
@@ -140,9 +137,7 @@ fn a_disk_filled_by_the_active_segment_accepts_appends_after_eviction() {
     let mut world = TestWorld::without_eviction();
     world.config.seal_after = None;
     world.sim.run(async {
-        let node = world.start_node().await;
-        let mut model = LogModel::default();
-        world.append_segment(&node, &mut model, 10, 100_000).await;
+        let (node, mut model) = world.start_with_segments(1, 10, 100_000).await;
         world.sim.disk().set_capacity(world.sim.disk().used());
         let refused = append(&node.log, &batch(1, &[8 << 20]), Ack::Durable);
         world.sleep_secs(5).await;

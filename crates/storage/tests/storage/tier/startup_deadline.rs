@@ -10,6 +10,7 @@ use corelog_storage::{Condition, Operation, Verdict};
 
 use super::*;
 
+const DEADLINE: Duration = Duration::from_secs(5);
 const SLOW_STORE_DELAY: Duration = Duration::from_secs(2);
 const HUNG_STORE_DELAY: Duration = Duration::from_secs(600);
 
@@ -88,16 +89,8 @@ async fn restart_with_slow_store(
     let open = |shards: &[Shared<SimPlatform>], incarnation: u64| {
         let dir = default_location().dir.with_file_name(incarnation.to_string());
         let shared = shards[incarnation as usize % shards.len()].clone();
-        async move {
-            Log::open(
-                shared,
-                Location { dir, incarnation, ..default_location() },
-                LogConfig::default(),
-            )
-            .await
-            .unwrap()
-            .0
-        }
+        let location = Location { dir, incarnation, ..default_location() };
+        async move { open_at(&shared, location, LogConfig::default()).await }
     };
     let first = new_shards();
     let second = new_shards();
@@ -143,10 +136,8 @@ fn appends_wait_at_most_five_seconds_whatever_the_number_of_shards() {
         world.sim.run(async {
             let logs = restart_with_slow_store(&world, shards, delay, &Arc::default()).await;
             assert!(!logs.iter().any(passes_readiness_check));
-            assert_eq!(
-                append_and_count_stored_and_refused(&world, &logs, Duration::from_secs(5)).await,
-                (200, 0)
-            );
+            let counts = append_and_count_stored_and_refused(&world, &logs, DEADLINE).await;
+            assert_eq!(counts, (200, 0));
             assert!(logs.iter().all(passes_readiness_check));
         });
     }
@@ -159,10 +150,9 @@ fn a_partition_with_a_waiting_append_is_compared_with_the_bucket_first() {
         world.sim.run(async {
             let logs =
                 restart_with_slow_store(&world, shards, SLOW_STORE_DELAY, &Arc::default()).await;
-            assert_eq!(
-                append_and_count_stored_and_refused(&world, &logs[192..], SLOW_STORE_DELAY).await,
-                (8, 0)
-            );
+            let counts =
+                append_and_count_stored_and_refused(&world, &logs[192..], SLOW_STORE_DELAY).await;
+            assert_eq!(counts, (8, 0));
         });
     }
 }
@@ -177,10 +167,8 @@ fn appends_are_refused_at_the_deadline_if_any_partition_is_behind_the_bucket() {
             world.store.put(&manifest_key(incarnation), manifest.encode().into()).await.unwrap();
         }
         let logs = restart_with_slow_store(&world, 2, SLOW_STORE_DELAY, &Arc::default()).await;
-        assert_eq!(
-            append_and_count_stored_and_refused(&world, &logs[..199], Duration::from_secs(5)).await,
-            (0, 199)
-        );
+        let counts = append_and_count_stored_and_refused(&world, &logs[..199], DEADLINE).await;
+        assert_eq!(counts, (0, 199));
         world.sleep_secs(60).await;
         assert_eq!(logs[199].condition(), Condition::Serving);
     });
@@ -198,21 +186,14 @@ fn appends_to_a_fenced_directory_or_a_backup_are_refused_at_the_deadline() {
                 _ => {
                     let catalog = RemoteCatalog { owner: 9, ..RemoteCatalog::default() };
                     world.store.put("catalog", catalog.encode().into()).await.unwrap();
-                    let bucket = Bucket::new(
-                        world.store.shared(),
-                        Arc::clone(&ownership),
-                        world.bucket_owner.get(),
-                        0,
-                    );
+                    let owner = world.bucket_owner.get();
+                    let bucket = Bucket::new(world.store.shared(), ownership.clone(), owner, 0);
                     assert!(matches!(bucket.check().await, Err(TierError::Fenced)));
                 }
             }
             let logs = restart_with_slow_store(&world, 2, HUNG_STORE_DELAY, &ownership).await;
-            assert_eq!(
-                append_and_count_stored_and_refused(&world, &logs, Duration::from_secs(5)).await,
-                (0, 200),
-                "{case}"
-            );
+            let counts = append_and_count_stored_and_refused(&world, &logs, DEADLINE).await;
+            assert_eq!(counts, (0, 200), "{case}");
         });
     }
 }
@@ -224,7 +205,7 @@ fn a_directory_stops_counting_as_outdated_once_no_partition_is_behind_the_bucket
         let open_other = async |shared| {
             let dir = default_location().dir.with_file_name("other");
             let location = Location { dir, incarnation: 4, ..default_location() };
-            Log::open(shared, location, LogConfig::default()).await.unwrap().0
+            open_at(&shared, location, LogConfig::default()).await
         };
         let node = world.start_node().await;
         open_other(node.shared.clone()).await.close().await.unwrap();

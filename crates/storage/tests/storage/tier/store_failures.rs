@@ -5,6 +5,7 @@ use corelog_format::tier::CATALOG_KEY;
 use corelog_io::sim::{StoreFault, StoreOp};
 use corelog_io::task::join_all;
 use corelog_storage::{TierError, claim_partition, take_over};
+use futures_util::future::join;
 
 use super::TestWorld;
 use crate::common::*;
@@ -33,7 +34,7 @@ fn appends_fill_the_disk_during_an_outage_and_eviction_frees_it_afterwards() {
             assert!(matches!(poll(&node.log, from, 1, 1).await, Err(PollError::Io(_))));
         }
         // There is no space even for the local copy of the bucket manifest.
-        world.sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on("tier-").for_ever());
+        fail_all(&world.sim, errno::ENOSPC, IoOp::Write, "tier-");
         world.clear_store_faults();
         world.sleep_secs(30).await;
         assert_eq!((node.tier_stats().lag_bytes, segment_offsets(&world.sim).len()), (0, 1));
@@ -44,12 +45,9 @@ fn appends_fill_the_disk_during_an_outage_and_eviction_frees_it_afterwards() {
 
 #[test]
 fn a_full_disk_evicts_segments_that_local_retention_would_keep() {
-    let mut world = TestWorld::new();
-    world.config.local_bytes = u64::MAX;
+    let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let node = world.start_node().await;
-        let mut model = LogModel::default();
-        world.append_segment(&node, &mut model, 10, 100_000).await;
+        let (node, _) = world.start_with_segments(1, 10, 100_000).await;
         assert_eq!(segment_offsets(&world.sim), [0, 20]);
         world.sim.disk().set_capacity(world.sim.disk().used());
         let reply = append(&node.log, &batch(1, &[1 << 20]), Ack::Durable);
@@ -70,28 +68,18 @@ fn a_hung_store_blocks_no_local_operation_and_waiting_polls_are_bounded() {
         let local = async {
             append_and_flush(&node.log, &batch(1, &[10]), Ack::Durable).await;
             let newest = From::Timestamp(model.batches.last().unwrap().1.base_timestamp + 1);
-            assert_eq!(poll(&node.log, newest, 1, 1).await.unwrap().next_offset, 11);
+            assert_eq!(poll_one(&node.log, newest).await.next_offset, 11);
             assert!(world.sim.clock().elapsed() - began < Duration::from_millis(100));
             assert_eq!(node.tier_stats().waiting_polls, 512);
         };
-        let (polled, ()) = join_pair(remote, local).await;
+        let (polled, ()) = join(remote, local).await;
         let timed_out = polled.iter().filter(|polled| matches!(polled, Err(PollError::Io(_))));
         let refused = polled.iter().filter(|polled| matches!(polled, Err(PollError::Fetching)));
         assert_eq!((timed_out.count(), refused.count()), (512, 88));
-        let (polled, closed) =
-            join_pair(poll(&node.log, From::First, 1, 1), node.log.close()).await;
+        let (polled, closed) = join(poll(&node.log, From::First, 1, 1), node.log.close()).await;
         assert!(matches!(polled, Err(PollError::Closed)) && closed.is_ok());
         assert!(world.sim.clock().elapsed() - began < Duration::from_secs(11));
     });
-}
-
-async fn join_pair<A, B>(a: impl Future<Output = A>, b: impl Future<Output = B>) -> (A, B) {
-    let mut first = None;
-    let mut second = None;
-    let tasks: [std::pin::Pin<Box<dyn Future<Output = ()>>>; 2] =
-        [Box::pin(async { first = Some(a.await) }), Box::pin(async { second = Some(b.await) })];
-    join_all(tasks).await;
-    (first.unwrap(), second.unwrap())
 }
 
 #[test]
@@ -170,10 +158,8 @@ fn after_a_restore_the_former_owner_neither_publishes_nor_evicts_nor_deletes() {
         assert_eq!((world.bucket_manifest(), world.object_count()), (claimed, 6));
         assert_eq!(segment_offsets(&world.sim), [30, 40, 50]);
         node.log.close().await.unwrap();
-        assert!(matches!(
-            world.claim_bucket(&world.open_node_without_claiming_bucket().await).await,
-            Err(TierError::Fenced)
-        ));
+        let node = world.open_node_without_claiming_bucket().await;
+        assert!(matches!(world.claim_bucket(&node).await, Err(TierError::Fenced)));
     });
 }
 

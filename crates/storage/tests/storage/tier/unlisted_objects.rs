@@ -6,15 +6,11 @@ use corelog_format::checksum::xxh3;
 use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, manifest_key};
 use corelog_io::sim::{StoreFault, StoreOp};
 
-use super::TestWorld;
 use super::damage::modify_object;
+use super::{TestWorld, manifest_copy_path};
 use crate::common::*;
 
 impl TestWorld {
-    fn delete_local_file(&self, name: &str) {
-        self.sim.disk().delete(default_location().dir.join(name)).unwrap();
-    }
-
     /// Adds an earlier, shorter upload of the first segment to the store, as if recovery had
     /// extended the segment later. Returns a manifest that lists this upload.
     fn add_truncated_upload_of_first_segment(&self) -> RemoteManifest {
@@ -36,13 +32,8 @@ impl TestWorld {
         let node = self.start_node().await;
         self.sleep_secs(20).await;
         node.assert_serves(model).await;
-        assert_eq!(
-            (
-                scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await,
-                node.tier_stats().failing_partitions
-            ),
-            ((0, 0), 0)
-        );
+        assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await, (0, 0));
+        assert_eq!(node.tier_stats().failing_partitions, 0);
         let listed = self.bucket_manifest().segments;
         assert!(listed.iter().all(|segment| !segment.is_damaged));
         assert_eq!(5 * listed.len(), model.batches.len());
@@ -54,15 +45,14 @@ fn a_rebuilt_entry_of_a_damaged_object_does_not_cover_the_local_files_after_it()
     let world = TestWorld::without_eviction();
     world.sim.run(async {
         world.create_closed_log_with_published_segments().await;
-        modify_object(&world, &world.object_key(0, FileKind::Log), |bytes| bytes[3_000] ^= 1);
+        world.flip_bit_in_segment_object(0, 3_000);
         world.remove_object(&world.object_key(1, FileKind::Log));
         world.remove_object(&manifest_key(3));
         // Without its manifest, the log treats the missing first segment as evicted.
         world.sim.disk().delete(log_file(0)).unwrap();
         world.delete_local_file("manifest");
         world.delete_local_file(MANIFEST_COPY_FILE);
-        let _node = world.start_node().await;
-        world.sleep_secs(1).await;
+        let _node = world.start_node_and_wait(1).await;
         let listed = world.bucket_manifest().segments;
         let listed: Vec<_> = listed.iter().map(|it| (it.base, it.end, it.is_damaged)).collect();
         assert_eq!(listed, [(0, 10, true), (10, 20, false), (20, 30, false)]);
@@ -77,9 +67,7 @@ fn a_trim_of_all_evicted_segments_does_not_fail_the_manifest_read_that_a_poll_aw
         world.delete_local_file(MANIFEST_COPY_FILE);
         let node = world.open_node_without_claiming_bucket().await;
         let reader = node.log.clone();
-        world.sim.platform().spawn().spawn(async move {
-            poll(&reader, From::First, 1, 1).await.ok();
-        });
+        spawn_task(&world.sim, async move { poll(&reader, From::First, 1, 1).await.is_ok() });
         world.sim.platform().spawn().yield_now().await;
         assert_eq!(node.log.trim(30).await.unwrap().start, 30);
         world.sleep_secs(2).await;
@@ -98,8 +86,7 @@ fn without_a_bucket_manifest_objects_after_a_missing_or_damaged_one_are_still_fo
                 true => world.remove_object(&key),
                 false => modify_object(&world, &key, |bytes| bytes[3_000] ^= 1),
             }
-            world.remove_object(&manifest_key(3));
-            world.delete_local_file(MANIFEST_COPY_FILE);
+            world.lose_bucket_manifest_and_copy();
             world.sim.disk().delete(log_file(20)).unwrap();
             world.assert_recovers(&model).await;
         });
@@ -115,8 +102,7 @@ fn a_trimmed_log_without_any_manifest_is_repaired() {
         world.sleep_secs(20).await;
         node.log.close().await.unwrap();
         model.batches.drain(..5);
-        world.remove_object(&manifest_key(3));
-        world.delete_local_file(MANIFEST_COPY_FILE);
+        world.lose_bucket_manifest_and_copy();
         world.delete_local_file("manifest");
         world.sim.disk().delete(log_file(20)).unwrap();
         world.assert_recovers(&model).await;
@@ -131,8 +117,7 @@ fn an_older_manifest_does_not_undo_the_repair_of_an_evicted_object() {
     world.remove_object(&world.object_key(1, FileKind::Log));
     world.config.local_bytes = 0;
     world.sim.run(async {
-        let node = world.start_node().await;
-        world.sleep_secs(20).await;
+        let node = world.start_node_and_wait(20).await;
         node.log.close().await.unwrap();
         modify_object(&world, &manifest_key(3), |bytes| *bytes = older);
         world.delete_local_file(MANIFEST_COPY_FILE);
@@ -187,7 +172,7 @@ fn a_timestamp_lookup_finds_the_first_batch_after_all_sealed_segment_files_are_l
                 world.sim.disk().delete(log_file(log)).unwrap();
             }
             let node = world.start_node().await;
-            let got = poll(&node.log, From::Timestamp(0), 1, 1).await.unwrap();
+            let got = poll_one(&node.log, From::Timestamp(0)).await;
             assert_eq!(got.batches().first().map(|batch| batch.header().base_offset), Some(0));
         });
     }
@@ -199,15 +184,14 @@ fn a_trim_that_is_recorded_only_in_the_bucket_is_applied() {
     world.sim.run(async {
         let (node, _) = world.start_with_evicted_segments(3).await;
         let disk = world.sim.disk();
-        let path = default_location().dir.join(MANIFEST_COPY_FILE);
+        let path = manifest_copy_path();
         let older = disk.contents(&path).unwrap();
         node.log.trim(10).await.unwrap();
         world.sleep_secs(20).await;
         node.log.close().await.unwrap();
         disk.put(&path, &older).unwrap();
         world.delete_local_file("manifest");
-        let node = world.start_node().await;
-        world.sleep_secs(2).await;
+        let node = world.start_node_and_wait(2).await;
         assert_eq!(node.log.watermarks().start(), 10);
     });
 }
@@ -220,7 +204,7 @@ fn a_repaired_segment_is_not_assumed_to_cover_the_lost_segment_after_it() {
         let disk = world.sim.disk();
         let mut lagging = world.bucket_manifest();
         lagging.segments.pop();
-        disk.put(default_location().dir.join(MANIFEST_COPY_FILE), &lagging.encode()).unwrap();
+        disk.put(manifest_copy_path(), &lagging.encode()).unwrap();
         disk.truncate(log_file(10), 0).unwrap();
         disk.delete(log_file(20)).unwrap();
         let node = world.open_node_without_claiming_bucket().await;
@@ -238,8 +222,7 @@ fn a_rebuilt_bucket_manifest_reuses_the_existing_objects_of_intact_segments() {
     world.sim.run(async {
         let model = world.create_closed_log_with_published_segments().await;
         let listed = world.bucket_manifest().segments;
-        world.remove_object(&manifest_key(3));
-        world.delete_local_file(MANIFEST_COPY_FILE);
+        world.lose_bucket_manifest_and_copy();
         world.assert_recovers(&model).await;
         assert_eq!(world.bucket_manifest().segments, listed);
     });
@@ -255,8 +238,7 @@ fn a_manifest_from_before_a_rebuild_does_not_lose_the_object_of_a_missing_file()
         // The next generation writes a manifest without those uploads, and the one after it rebuilds.
         outdated.generation += 1;
         world.assert_recovers(&model).await;
-        world.remove_object(&manifest_key(3));
-        world.delete_local_file(MANIFEST_COPY_FILE);
+        world.lose_bucket_manifest_and_copy();
         world.assert_recovers(&model).await;
         assert!(world.bucket_manifest().generation > outdated.generation);
 
@@ -277,12 +259,9 @@ fn a_rebuilt_bucket_manifest_keeps_the_objects_that_follow_a_missing_or_damaged_
             let listed = world.bucket_manifest().segments;
             match missing {
                 Some(kind) => world.remove_object(&world.object_key(object, kind)),
-                None => modify_object(&world, &world.object_key(object, FileKind::Log), |log| {
-                    log[3_000] ^= 1
-                }),
+                None => world.flip_bit_in_segment_object(object, 3_000),
             }
-            world.remove_object(&manifest_key(3));
-            world.delete_local_file(MANIFEST_COPY_FILE);
+            world.lose_bucket_manifest_and_copy();
             world.assert_recovers(&model).await;
             assert_eq!(world.bucket_manifest().segments[object + 1..], listed[object + 1..]);
         });
@@ -297,11 +276,7 @@ fn an_outdated_manifest_copy_does_not_shorten_a_segment_in_the_new_manifest() {
             let model = world.create_closed_log_with_published_segments().await;
             let mut older = world.add_truncated_upload_of_first_segment();
             older.segments.truncate(1);
-            world
-                .sim
-                .disk()
-                .put(default_location().dir.join(MANIFEST_COPY_FILE), &older.encode())
-                .unwrap();
+            world.sim.disk().put(manifest_copy_path(), &older.encode()).unwrap();
             world.remove_object(&manifest_key(3));
             if is_last_file_lost {
                 world.sim.disk().delete(log_file(20)).unwrap();
@@ -317,7 +292,7 @@ fn a_file_that_is_longer_than_its_object_is_uploaded_before_eviction() {
     let mut world = TestWorld::without_eviction();
     let model = world.sim.run(world.create_closed_log_with_published_segments());
     let older = world.add_truncated_upload_of_first_segment().encode();
-    world.sim.disk().put(default_location().dir.join(MANIFEST_COPY_FILE), &older).unwrap();
+    world.sim.disk().put(manifest_copy_path(), &older).unwrap();
     modify_object(&world, &manifest_key(3), |bytes| *bytes = older);
     world.config.local_bytes = 0;
     world.sim.run(world.assert_recovers(&model));
