@@ -41,8 +41,7 @@ fn polls_return_appended_batches_byte_for_byte() {
 
 #[test]
 fn offsets_are_contiguous_and_timestamps_increase_despite_clock_jumps() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         let mut offset = 0;
         let mut time = 0;
@@ -339,8 +338,7 @@ fn a_batch_larger_than_the_buffer_pool_is_written_in_parts() {
 
 #[test]
 fn an_append_waits_while_the_clock_exceeds_the_timestamp_upper_bound() {
-    let sim = Sim::new(13);
-    sim.run(async {
+    simulate(13, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         append_and_flush(&log, &batch(1, &[10]), Ack::Appended).await;
         assert_eq!(log.stats().stalls, 0);
@@ -380,8 +378,7 @@ fn a_closed_partition_refuses_appends_and_polls_and_holds_no_files() {
 fn the_poll_future_is_at_most_768_bytes() {
     // The size matters because the future is copied each time it is moved on its way into a task,
     // even if the poll is served from memory at once.
-    let sim = Sim::new(77);
-    sim.run(async {
+    simulate(77, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         let size = std::mem::size_of_val(&log.poll(query(From::First, 1, 1)));
         assert!(size <= 768, "{size} bytes");

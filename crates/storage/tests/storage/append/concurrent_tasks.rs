@@ -41,8 +41,7 @@ fn the_index_is_stored_by_one_task_at_a_time() {
 fn closing_a_poisoned_partition_waits_for_its_in_flight_io() {
     // A write fails while another operation is in flight and holds the file and its lock.
     for (seed, slow) in [IoOp::Sync, IoOp::Allocate].into_iter().enumerate() {
-        let sim = Sim::new(seed as u64);
-        sim.run(async {
+        simulate(seed as u64, async |sim| {
             let log = open(sim.platform(), LogConfig::default()).await;
             append_and_flush(&log, &batch(0, &[700_000]), Ack::Written).await;
             let delay = Fault::delay(Duration::from_millis(500)).of(slow).on(".log");
@@ -64,8 +63,7 @@ fn closing_a_poisoned_partition_waits_for_its_in_flight_io() {
 
 #[test]
 fn closing_a_poisoned_partition_waits_for_its_manifest_write() {
-    let sim = Sim::new(3);
-    sim.run(async {
+    simulate(3, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         sim.disk().inject(Fault::delay(Duration::from_secs(2)).of(IoOp::Write).on("manifest"));
@@ -85,10 +83,9 @@ fn closing_a_poisoned_partition_waits_for_its_manifest_write() {
 
 #[test]
 fn manifest_and_index_are_stored_when_the_cache_fills_the_buffer_pool() {
-    let sim = Sim::new(5);
-    sim.run(async {
+    simulate(5, async |sim| {
         sim.disk().buffers().set_limit(64 << 10);
-        let (log, model) = filled_log(&sim, 40).await;
+        let (log, model) = filled_log(sim, 40).await;
         log.close().await.expect("cached buffers are freed for the manifest write");
         let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(report.recovered_batches, 0);
@@ -99,8 +96,7 @@ fn manifest_and_index_are_stored_when_the_cache_fills_the_buffer_pool() {
 
 #[test]
 fn an_append_after_a_segment_roll_does_not_wait_for_the_manifest() {
-    let sim = Sim::new(6);
-    sim.run(async {
+    simulate(6, async |sim| {
         let log = open(sim.platform(), small_segment_config()).await;
         append_and_flush(&log, &batch(1, &[1 << 20]), Ack::Written).await;
         sim.clock().sleep(Duration::from_millis(100)).await;
@@ -114,8 +110,7 @@ fn an_append_after_a_segment_roll_does_not_wait_for_the_manifest() {
 
 #[test]
 fn tasks_do_not_pile_up_while_a_manifest_write_hangs() {
-    let sim = Sim::new(7);
-    sim.run(async {
+    simulate(7, async |sim| {
         let log = open(sim.platform(), small_segment_config()).await;
         append_and_flush(&log, &batch(0, &[1 << 20]), Ack::Durable).await;
         sim.disk().inject(Fault::stall().of(IoOp::Write).on("manifest").for_ever());

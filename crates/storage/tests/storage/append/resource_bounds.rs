@@ -107,8 +107,7 @@ fn cached_read_handles_are_closed_when_descriptors_run_out() {
 /// Readers that follow a writer are served the newly written batches from memory.
 #[test]
 fn readers_at_the_tail_are_served_mostly_from_memory() {
-    let sim = Sim::new(3);
-    sim.run(async {
+    simulate(3, async |sim| {
         let config = LogConfig { segment_bytes: 8 << 20, ..LogConfig::default() };
         let log = open(sim.platform(), config).await;
         let mut rng = Rng::new(3);
@@ -145,8 +144,7 @@ fn buffers_stay_within_the_limits_whatever_the_number_of_partitions() {
         ..SharedLimits::default()
     };
     for count in [1_u64, 20, 300] {
-        let sim = Sim::new(count);
-        sim.run(async {
+        simulate(count, async |sim| {
             let shared = Shared::new(sim.platform().clone(), limits.clone());
             let config =
                 LogConfig { flush_after: Duration::from_secs(60), ..small_segment_config() };

@@ -8,8 +8,7 @@ async fn polled_messages(log: &Log) -> u32 {
 
 #[test]
 fn a_durable_append_hides_itself_and_later_batches_until_it_is_synced() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         append_and_flush(&log, &batch(1, &[10]), Ack::Written).await;
         sim.disk().inject(Fault::delay(Duration::from_secs(1)).of(IoOp::Sync).on(".log"));
@@ -25,8 +24,7 @@ fn a_durable_append_hides_itself_and_later_batches_until_it_is_synced() {
 
 #[test]
 fn a_written_append_is_hidden_until_it_is_written() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         sim.disk().inject(Fault::delay(Duration::from_secs(1)).of(IoOp::Write).on(".log"));
         append(&log, &batch(1, &[10]), Ack::Written);
@@ -39,8 +37,7 @@ fn a_written_append_is_hidden_until_it_is_written() {
 
 #[test]
 fn a_durable_append_whose_sync_failed_stays_hidden_until_recovery_syncs_it() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync).on(".log"));

@@ -21,9 +21,8 @@ fn append_with_written_ack(log: &Log, tag: u64, bytes: usize) -> AppendReply {
 #[test]
 fn partitions_share_the_write_budget_and_all_appends_complete() {
     let peak_and_waits = |limits: SharedLimits| {
-        let sim = Sim::new(31);
-        sim.run(async {
-            let logs = open_logs(&sim, 5, limits).await;
+        simulate(31, async |sim| {
+            let logs = open_logs(sim, 5, limits).await;
             let mut replies = Vec::new();
             let watched = logs.clone();
             let in_flight = move || watched.iter().map(|log| log.stats().writes_in_flight).sum();
@@ -35,7 +34,7 @@ fn partitions_share_the_write_budget_and_all_appends_complete() {
                 }
                 flush_all(&logs, Ack::Written).await;
             };
-            let ((), peak) = sample_peak(&sim, Duration::from_micros(1), in_flight, work).await;
+            let ((), peak) = sample_peak(sim, Duration::from_micros(1), in_flight, work).await;
             let waits: u64 = logs.iter().map(|log| log.stats().room_waits).sum();
             for reply in &replies {
                 assert!(reply.ok().is_some(), "{:?}", reply.get());
@@ -61,9 +60,8 @@ fn partitions_share_the_write_budget_and_all_appends_complete() {
 
 #[test]
 fn a_close_waits_for_appends_that_are_queued_for_the_write_budget() {
-    let sim = Sim::new(32);
-    sim.run(async {
-        let logs = open_logs(&sim, 1, one_write_in_flight_limits()).await;
+    simulate(32, async |sim| {
+        let logs = open_logs(sim, 1, one_write_in_flight_limits()).await;
         sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Write).times(1));
         let replies: Vec<_> =
             (0..3).map(|tag| append_with_written_ack(&logs[0], tag, 150_000)).collect();
@@ -77,9 +75,8 @@ fn a_close_waits_for_appends_that_are_queued_for_the_write_budget() {
 #[test]
 fn a_write_that_fails_or_panics_releases_its_write_budget() {
     for (seed, panics) in [(33, false), (34, true)] {
-        let sim = Sim::new(seed);
-        sim.run(async {
-            let logs = open_logs(&sim, 4, one_write_in_flight_limits()).await;
+        simulate(seed, async |sim| {
+            let logs = open_logs(sim, 4, one_write_in_flight_limits()).await;
             logs.iter().for_each(|log| drop(append_with_written_ack(log, 0, 10)));
             flush_all(&logs, Ack::Written).await;
             if panics {
@@ -110,11 +107,10 @@ fn a_write_that_fails_or_panics_releases_its_write_budget() {
 
 #[test]
 fn acknowledgements_arrive_in_append_order() {
-    let sim = Sim::new(35);
-    sim.run(async {
+    simulate(35, async |sim| {
         let mut rng = Rng::new(35);
         let limits = SharedLimits { flying_bytes: 4 << 10, ..one_write_in_flight_limits() };
-        let logs = open_logs(&sim, 3, limits).await;
+        let logs = open_logs(sim, 3, limits).await;
         let mut sent: Vec<Vec<AppendReply>> = vec![Vec::new(); logs.len()];
         for tag in 0..60 {
             let at = rng.index(logs.len());

@@ -13,8 +13,7 @@ fn traced_positions_and_lengths(sim: &Sim, op: IoOp) -> Vec<(u64, u64)> {
 
 #[test]
 fn streaming_writes_and_allocations_are_aligned_to_the_maximum_write_size() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         let long = batch(2, &[700_000]);
         let mut model = LogModel::default();
@@ -22,10 +21,10 @@ fn streaming_writes_and_allocations_are_aligned_to_the_maximum_write_size() {
         let replies: Vec<AppendReply> =
             (0..40).map(|_| append(&log, &long, Ack::Written)).collect();
         log.flush(Ack::Written).await.unwrap();
-        let writes = traced_positions_and_lengths(&sim, IoOp::Write);
+        let writes = traced_positions_and_lengths(sim, IoOp::Write);
         assert!(writes.iter().all(|(at, len)| at % MIB + len <= MIB), "{writes:?}");
         assert!(writes.iter().filter(|(_, len)| *len == MIB).count() >= 20, "{writes:?}");
-        let lengths = traced_positions_and_lengths(&sim, IoOp::Allocate);
+        let lengths = traced_positions_and_lengths(sim, IoOp::Allocate);
         let [.., (before, _), (last, _)] = lengths[..] else { panic!("{lengths:?}") };
         assert!(before.is_multiple_of(MIB) && (last - before).is_power_of_two(), "{lengths:?}");
         replies.iter().for_each(|reply| model.push(long.clone(), reply.ok().unwrap()));
@@ -35,8 +34,7 @@ fn streaming_writes_and_allocations_are_aligned_to_the_maximum_write_size() {
 
 #[test]
 fn a_single_batch_below_the_write_size_takes_one_write_at_any_position() {
-    let sim = Sim::new(2);
-    sim.run(async {
+    simulate(2, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         append_batches(&log, 0..6, &[700_000], Ack::Written).await;
         assert_eq!(log.stats().writes, 6);
@@ -46,8 +44,7 @@ fn a_single_batch_below_the_write_size_takes_one_write_at_any_position() {
 /// Returns the number of writes caused by ten bursts of twenty small batches, after one warm-up
 /// burst.
 fn count_writes_for_append_bursts(flush_after: Duration) -> u64 {
-    let sim = Sim::new(3);
-    sim.run(async {
+    simulate(3, async |sim| {
         let config =
             LogConfig { flush_after, preallocate_segments: true, ..small_segment_config() };
         let log = open(sim.platform(), config).await;
@@ -70,8 +67,7 @@ fn recurring_append_bursts_take_one_write_each_only_if_the_flush_interval_is_sho
 
 #[test]
 fn large_durable_batches_are_written_once() {
-    let sim = Sim::new(9);
-    sim.run(async {
+    simulate(9, async |sim| {
         let log =
             open(sim.platform(), LogConfig { enforce_fsync: true, ..LogConfig::default() }).await;
         append_batches(&log, 0..20, &[1_000_000], Ack::Durable).await;

@@ -8,6 +8,12 @@ use futures_util::future::{Either, select};
 
 use super::*;
 
+/// Runs `test` in a new simulation.
+pub fn simulate<T>(seed: u64, test: impl AsyncFnOnce(&Sim) -> T) -> T {
+    let sim = Sim::new(seed);
+    sim.run(test(&sim))
+}
+
 /// Runs `work` in the background. The returned cell holds its result once it has ended.
 pub fn spawn_task<T: 'static>(
     sim: &Sim,

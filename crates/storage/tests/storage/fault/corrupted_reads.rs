@@ -57,9 +57,8 @@ fn one_corrupted_read_is_harmless_when_a_backup_hard_links_the_segment() {
 
 #[test]
 fn one_corrupted_read_loses_no_consumer_offset() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let mut log = log_with_messages(&sim, 3).await;
+    simulate(1, async |sim| {
+        let mut log = log_with_messages(sim, 3).await;
         for id in 0..200 {
             log.store_offset(consumer(id), 1, Ack::Durable).await.unwrap();
         }
@@ -75,8 +74,7 @@ fn one_corrupted_read_loses_no_consumer_offset() {
 #[test]
 fn one_corrupted_read_does_not_make_a_poll_skip_an_intact_batch() {
     let counted = (0..16).map(|seed| {
-        let sim = Sim::new(seed);
-        sim.run(async {
+        simulate(seed, async |sim| {
             append_batches_and_close(sim.platform(), small_segment_config(), &PAYLOAD_SIZES).await;
             let log = open(sim.platform(), small_segment_config()).await;
             set_policy_with(&log, |policy| policy.on_gap = OnGap::Skip);

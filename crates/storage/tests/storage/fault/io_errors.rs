@@ -11,8 +11,7 @@ fn expect_error(reply: &AppendReply) -> AppendError {
 /// The first write holds one batch and the start of another, whose second write fails.
 #[test]
 fn a_poisoned_partition_keeps_no_buffer_that_its_reopen_may_need() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let limits = SharedLimits { cache_bytes: 0, write_bytes: 64 << 10, ..Default::default() };
         let log = open_limited(sim.platform(), LogConfig::default(), limits).await;
         append_and_flush(&log, &batch(0, &[100]), Ack::Written).await;
@@ -31,8 +30,7 @@ fn a_poisoned_partition_keeps_no_buffer_that_its_reopen_may_need() {
 
 #[test]
 fn a_failed_write_poisons_the_partition_but_earlier_batches_are_served() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let disk = sim.disk();
         let log = open(sim.platform(), LogConfig::default()).await;
         let mut model = append_batches(&log, 0..5, &[1_000], Ack::Written).await;
@@ -98,8 +96,7 @@ fn a_failed_sync_is_not_retried_and_acknowledges_no_append() {
 #[test]
 fn a_full_disk_refuses_appends_without_using_offsets_until_space_returns() {
     for (seed, preallocate_segments) in [(4, false), (5, true)] {
-        let sim = Sim::new(seed);
-        sim.run(async {
+        simulate(seed, async |sim| {
             let disk = sim.disk();
             let config = LogConfig { preallocate_segments, ..small_segment_config() };
             let log = open(sim.platform(), config).await;
@@ -144,8 +141,7 @@ fn a_full_disk_refuses_appends_without_using_offsets_until_space_returns() {
 #[test]
 fn a_failed_segment_creation_is_retried_by_later_appends() {
     for code in [errno::EMFILE, errno::EACCES, errno::ENOSPC] {
-        let sim = Sim::new(code as u64);
-        sim.run(async {
+        simulate(code as u64, async |sim| {
             let disk = sim.disk();
             let log = open(sim.platform(), small_segment_config()).await;
             let mut model = append_batches(&log, 0..20, &[60_000], Ack::Written).await;
@@ -197,8 +193,7 @@ fn index_and_manifest_errors_do_not_affect_appends() {
 
 #[test]
 fn a_failed_directory_sync_during_a_roll_poisons_the_partition() {
-    let sim = Sim::new(7);
-    sim.run(async {
+    simulate(7, async |sim| {
         let log = open(sim.platform(), small_segment_config()).await;
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir).for_ever());
         let mut last = None;
@@ -213,13 +208,12 @@ fn a_failed_directory_sync_during_a_roll_poisons_the_partition() {
 
 #[test]
 fn a_read_error_is_an_error_and_not_an_empty_poll() {
-    let sim = Sim::new(8);
-    sim.run(async {
+    simulate(8, async |sim| {
         let log = open_uncached(sim.platform(), LogConfig::default()).await;
         let model = append_batches(&log, 0..3, &[1_000], Ack::Written).await;
         // The fault must be permanent. A poll retries a failed read with a shorter range, because
         // the bad sector might be after the requested batch.
-        let fault = fail_all(&sim, errno::EIO, IoOp::Read, ".log");
+        let fault = fail_all(sim, errno::EIO, IoOp::Read, ".log");
         let error = poll(&log, From::First, 1, 1).await.unwrap_err();
         assert!(error.to_string().contains("read"), "{error}");
         sim.disk().lift(fault);
@@ -241,8 +235,7 @@ fn a_read_error_is_an_error_and_not_an_empty_poll() {
 
 #[test]
 fn slow_syncs_block_neither_polls_nor_appends() {
-    let sim = Sim::new(9);
-    sim.run(async {
+    simulate(9, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         append_and_flush(&log, &batch(0, &[10]), Ack::Durable).await;
         let slow = Fault::delay(Duration::from_millis(200)).of(IoOp::Sync).on(".log").for_ever();
@@ -267,8 +260,7 @@ fn slow_syncs_block_neither_polls_nor_appends() {
 #[test]
 fn a_durable_flush_covers_the_sealed_and_the_new_segment() {
     for (seed, ack) in (0..40).zip([Ack::Appended, Ack::Written].into_iter().cycle()) {
-        let sim = Sim::new(seed);
-        sim.run(async {
+        simulate(seed, async |sim| {
             let log = open(sim.platform(), small_segment_config()).await;
             let model = append_batches(&log, 0..15 + seed / 4, &[60_000], ack).await;
             if seed % 4 < 2 {
@@ -276,7 +268,7 @@ fn a_durable_flush_covers_the_sealed_and_the_new_segment() {
             }
             for _ in 0..2 {
                 log.flush(Ack::Durable).await.unwrap();
-                check_after_power_cuts(&sim, 0..5, &small_segment_config(), async |log, cut| {
+                check_after_power_cuts(sim, 0..5, &small_segment_config(), async |log, cut| {
                     assert_eq!(log.watermarks().appended(), model.end_offset(), "seed {seed}");
                     model.assert_matches(&log, &mut Rng::new(cut)).await;
                 });
@@ -287,8 +279,7 @@ fn a_durable_flush_covers_the_sealed_and_the_new_segment() {
 
 #[test]
 fn a_task_panic_poisons_the_partition_and_fails_pending_appends() {
-    let sim = Sim::new(10);
-    sim.run(async {
+    simulate(10, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         // This first append allocates file space, so the next two need not wait for an allocation
         // and each gets its own write.

@@ -22,9 +22,8 @@ fn append_with_reply(log: &Log, tag: u64, ack: Ack) -> AppendReply {
 /// replies are still delivered in order, and an append that waits for a sync gets the fault.
 #[test]
 fn later_replies_are_delivered_after_one_reply_callback_panics() {
-    let sim = Sim::new(61);
-    sim.run(async {
-        let log = open_partition(&sim).await;
+    simulate(61, async |sim| {
+        let log = open_partition(sim).await;
         // The first write is in flight, so the following appends share the second write.
         append_with_reply(&log, 0, Ack::Written);
         let before = append_with_reply(&log, 1, Ack::Written);
@@ -46,9 +45,8 @@ fn later_replies_are_delivered_after_one_reply_callback_panics() {
 /// A panic that unwinds out of `append` reaches the caller, and the partition keeps working.
 #[test]
 fn a_panic_inside_the_append_call_reaches_the_caller_without_poisoning() {
-    let sim = Sim::new(62);
-    sim.run(async {
-        let log = open_partition(&sim).await;
+    simulate(62, async |sim| {
+        let log = open_partition(sim).await;
         append_with_reply(&log, 0, Ack::Appended);
         log.flush(Ack::Written).await.unwrap();
         let called = || append_with_callback(&log, 1, Ack::Appended, AppendReply::panicking());
@@ -64,17 +62,16 @@ fn a_panic_inside_the_append_call_reaches_the_caller_without_poisoning() {
 /// in progress, or a close would wait for it for ever.
 #[test]
 fn a_reply_panic_after_a_segment_roll_does_not_block_the_close() {
-    let sim = Sim::new(64);
-    sim.run(async {
-        let log = open_partition(&sim).await;
+    simulate(64, async |sim| {
+        let log = open_partition(sim).await;
         append_and_flush(&log, &batch(0, &[1 << 20]), Ack::Written).await;
         append_with_callback(&log, 1, Ack::Appended, AppendReply::panicking());
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert_eq!(sim.take_panics().len(), 1);
-        assert_eq!(segment_offsets(&sim).len(), 2, "the append waited for the roll");
+        assert_eq!(segment_offsets(sim).len(), 2, "the append waited for the roll");
         assert!(log.fault().is_some());
         let partition = log.clone();
-        let closed = spawn_task(&sim, async move { partition.close().await });
+        let closed = spawn_task(sim, async move { partition.close().await });
         sim.clock().sleep(Duration::from_secs(60)).await;
         assert!(matches!(closed.take(), Some(Err(_))));
     });
@@ -83,9 +80,8 @@ fn a_reply_panic_after_a_segment_roll_does_not_block_the_close() {
 /// Injects a panic after `op`, like a failed internal assertion. Checks that later appends are
 /// refused, that a close completes, and that durable data is there after reopening.
 fn assert_panic_is_contained(what: &str, op: IoOp, nth: u64, work: impl FnOnce(&Log)) {
-    let sim = Sim::new(65);
-    sim.run(async {
-        let log = open_partition(&sim).await;
+    simulate(65, async |sim| {
+        let log = open_partition(sim).await;
         append_one(&log, 0, 100).await;
         let fault = sim.disk().inject(Fault::panic().of(op).on(".log").from_nth(nth));
         work(&log);
@@ -95,12 +91,12 @@ fn assert_panic_is_contained(what: &str, op: IoOp, nth: u64, work: impl FnOnce(&
         let late = append_with_reply(&log, 9, Ack::Appended).get().expect("answered at once");
         assert!(matches!(late, Err(AppendError::Poisoned(_))), "{what}: {late:?}");
         let partition = log.clone();
-        let closed = spawn_task(&sim, async move { partition.close().await });
+        let closed = spawn_task(sim, async move { partition.close().await });
         sim.clock().sleep(Duration::from_secs(60)).await;
         let closed = closed.take();
         assert!(matches!(closed, Some(Err(CloseError::Poisoned(_)))), "{what}: {closed:?}");
         assert_eq!(sim.disk().open_files(), 0, "{what}");
-        let again = open_partition(&sim).await;
+        let again = open_partition(sim).await;
         assert!(again.watermarks().durable() >= 1, "{what}");
         again.close().await.unwrap();
     });
@@ -125,9 +121,8 @@ fn a_panic_in_any_io_step_does_not_block_the_close() {
 #[test]
 fn a_panic_during_a_close_returns_an_error_and_releases_the_files() {
     for op in [IoOp::SetLen, IoOp::Sync, IoOp::Close] {
-        let sim = Sim::new(66);
-        sim.run(async {
-            let log = open_partition(&sim).await;
+        simulate(66, async |sim| {
+            let log = open_partition(sim).await;
             append_one(&log, 0, 100).await;
             sim.disk().inject(Fault::panic().of(op).on(".log"));
             let error = log.close().await.unwrap_err();

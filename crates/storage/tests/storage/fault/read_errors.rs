@@ -20,9 +20,8 @@ async fn uncached_multi_segment_log(sim: &Sim) -> (Log, LogModel) {
 /// either the right bytes or the error.
 #[test]
 fn a_poll_returns_correct_data_or_the_error_when_any_operation_fails() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let (log, model) = uncached_multi_segment_log(&sim).await;
+    simulate(1, async |sim| {
+        let (log, model) = uncached_multi_segment_log(sim).await;
         let at = |i: usize| model.batches[i].1;
         let near = at(3);
         let far = at(20);
@@ -44,7 +43,7 @@ fn a_poll_returns_correct_data_or_the_error_when_any_operation_fails() {
             for (from, expected) in queries {
                 for nth in 1.. {
                     let fault = Fault::fail(code).of(op).from_nth(nth).for_ever();
-                    let (was_hit, result) = with_fault(&sim, fault, poll(&log, from, 1, 1)).await;
+                    let (was_hit, result) = with_fault(sim, fault, poll(&log, from, 1, 1)).await;
                     match result {
                         Ok(got) => {
                             assert_eq!(got.message_count, 1, "{from:?}: {op:?} {nth}");
@@ -71,8 +70,7 @@ fn a_poll_returns_correct_data_or_the_error_when_any_operation_fails() {
 
 #[test]
 fn an_unreadable_disk_still_accepts_appends_and_serves_from_memory() {
-    let sim = Sim::new(2);
-    sim.run(async {
+    simulate(2, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).for_ever());
         let model = append_batches(&log, 0..20, &[10_000], Ack::Durable).await;
@@ -85,16 +83,15 @@ fn an_unreadable_disk_still_accepts_appends_and_serves_from_memory() {
 /// readable.
 #[test]
 fn corruption_and_io_errors_are_reported_as_different_errors() {
-    let sim = Sim::new(3);
-    sim.run(async {
-        let (log, model) = uncached_multi_segment_log(&sim).await;
+    simulate(3, async |sim| {
+        let (log, model) = uncached_multi_segment_log(sim).await;
         let Appended { base_offset, .. } = model.batches[5].1;
         let at: u64 = model.batches[..5].iter().map(|(bytes, _)| bytes.len() as u64).sum();
         sim.disk().flip_bit(log_file(0), at + 1000, 3).unwrap();
         for unreadable_index in [false, true] {
             if unreadable_index {
-                fail_all(&sim, errno::EIO, IoOp::Read, ".index");
-                fail_all(&sim, errno::EMFILE, IoOp::Open, ".index");
+                fail_all(sim, errno::EIO, IoOp::Read, ".index");
+                fail_all(sim, errno::EMFILE, IoOp::Open, ".index");
             }
             // Load another segment's index, which evicts this one from the only cache slot.
             poll_one(&log, From::Offset(30)).await;
@@ -107,7 +104,7 @@ fn corruption_and_io_errors_are_reported_as_different_errors() {
             assert!(resume > base_offset);
             let got = poll_one(&log, From::Offset(resume)).await;
             assert_eq!(got.batches()[0].header().base_offset, resume);
-            let fault = fail_all(&sim, errno::EIO, IoOp::Read, ".log");
+            let fault = fail_all(sim, errno::EIO, IoOp::Read, ".log");
             let error = poll(&log, From::Offset(base_offset), 1, 1).await.unwrap_err();
             assert!(matches!(error, PollError::Unreadable { .. }), "{error}");
             sim.disk().lift(fault);

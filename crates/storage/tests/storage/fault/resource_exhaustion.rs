@@ -52,11 +52,10 @@ fn appends_to_several_partitions_are_refused_until_space_returns() {
     for (seed, enforce_fsync, preallocate_segments) in
         [(1, false, false), (2, true, false), (3, false, true), (4, true, true)]
     {
-        let sim = Sim::new(seed);
-        sim.run(async {
+        simulate(seed, async |sim| {
             let config =
                 LogConfig { enforce_fsync, preallocate_segments, ..small_segment_config() };
-            let mut logs = open_with_models(&sim, 3, &config).await;
+            let mut logs = open_with_models(sim, 3, &config).await;
             assert_eq!(append_and_count_refusals(&mut logs, 3, 0).await, 0);
             for round in 1..4 {
                 // Leave a little space each round, so that it runs out both when extending a
@@ -82,7 +81,7 @@ fn appends_to_several_partitions_are_refused_until_space_returns() {
             assert!(sim.disk().used() < sizes + (1 << 20), "nothing reserved is left behind");
             for (number, (_, model)) in logs.iter().enumerate() {
                 let opening =
-                    Log::open(default_shared(&sim), partition_location(number), config.clone());
+                    Log::open(default_shared(sim), partition_location(number), config.clone());
                 let (log, report) = opening.await.unwrap();
                 assert_eq!(report.damage, []);
                 model.assert_matches(&log, &mut Rng::new(seed)).await;
@@ -103,8 +102,7 @@ fn an_allocation_error_poisons_the_partition_unless_the_disk_is_full() {
         (errno::EINVAL, false),
     ] {
         for enforce_fsync in [false, true] {
-            let sim = Sim::new(code as u64);
-            sim.run(async {
+            simulate(code as u64, async |sim| {
                 let config = LogConfig { enforce_fsync, ..LogConfig::default() };
                 let log = open(sim.platform(), config).await;
                 let fault = sim.disk().inject(Fault::fail(code).of(IoOp::Allocate).for_ever());
@@ -133,8 +131,7 @@ fn an_allocation_error_poisons_the_partition_unless_the_disk_is_full() {
 #[test]
 fn enospc_when_writing_to_reserved_space_poisons_the_partition() {
     for enforce_fsync in [false, true] {
-        let sim = Sim::new(5);
-        sim.run(async {
+        simulate(5, async |sim| {
             let config = LogConfig { enforce_fsync, ..LogConfig::default() };
             let log = open(sim.platform(), config).await;
             append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
@@ -199,8 +196,7 @@ async fn try_append_and_close(log: Log) -> bool {
 /// no data is lost, and everything works again once descriptors are available.
 #[test]
 fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
-    let sim = Sim::new(6);
-    sim.run(async {
+    simulate(6, async |sim| {
         let limits = SharedLimits { cache_bytes: 0, open_files: 2, ..SharedLimits::default() };
         let shared = Shared::new(sim.platform().clone(), limits);
         let log = open_at(&shared, default_location(), small_segment_config()).await;
@@ -264,10 +260,9 @@ fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
 
 #[test]
 fn a_failed_preallocation_frees_its_blocks_for_other_partitions() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let config = LogConfig { preallocate_segments: true, ..LogConfig::default() };
-        let mut logs = open_with_models(&sim, 2, &config).await;
+        let mut logs = open_with_models(sim, 2, &config).await;
         sim.disk().set_capacity(4 << 20);
         assert_eq!(append_and_count_refusals(&mut logs[..1], 1, 0).await, 0);
         assert_eq!(append_and_count_refusals(&mut logs[1..], 1, 100).await, 0);

@@ -12,10 +12,9 @@ async fn open_named_partition(shared: &Shared<SimPlatform>, name: &str, config: 
 #[test]
 fn hung_io_blocks_only_its_own_partition() {
     for op in [IoOp::Write, IoOp::Sync, IoOp::Allocate, IoOp::SetLen, IoOp::Open, IoOp::Read] {
-        let sim = Sim::new(1);
-        sim.run(async {
+        simulate(1, async |sim| {
             sim.disk().buffers().set_limit(24 << 20);
-            let shared = default_shared(&sim);
+            let shared = default_shared(sim);
             // Use small segments only for operations that occur in a segment roll, so that the
             // stuck partition reaches them.
             let rolls = matches!(op, IoOp::SetLen | IoOp::Open);
@@ -92,8 +91,7 @@ fn a_failed_manifest_write_is_retried_until_the_durable_mark_catches_up() {
 /// The partition keeps its first fault. Later failures do not replace it.
 #[test]
 fn a_poisoned_partition_reports_its_first_fault() {
-    let sim = Sim::new(3);
-    sim.run(async {
+    simulate(3, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         append_and_flush(&log, &batch(0, &[10]), Ack::Durable).await;
         // Two writes are in flight. The second fails first with `EIO`, and the first fails later

@@ -4,8 +4,7 @@ use crate::common::*;
 
 #[test]
 fn timestamps_of_batches_lost_to_a_fault_are_not_reused() {
-    let sim = Sim::new(900);
-    sim.run(async {
+    simulate(900, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         let kept = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         // The clock goes back, so each timestamp is now the previous one plus a microsecond.
@@ -27,8 +26,7 @@ fn timestamps_of_batches_lost_to_a_fault_are_not_reused() {
 
 #[test]
 fn timestamps_keep_increasing_after_damage_and_a_backward_clock_step() {
-    let sim = Sim::new(89);
-    sim.run(async {
+    simulate(89, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         append_batches(&log, 0..3, &[10], Ack::Durable).await;
         // When the clock is set back, timestamps keep increasing and so run ahead of it. They never
@@ -48,16 +46,15 @@ fn timestamps_keep_increasing_after_damage_and_a_backward_clock_step() {
 
 #[test]
 fn a_lookup_finds_batches_that_were_unreadable_at_a_reopen_after_a_backward_clock_step() {
-    let sim = Sim::new(91);
-    sim.run(async {
+    simulate(91, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         let stored = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         sim.clock().step(-10_000_000);
-        fail_all(&sim, errno::EIO, IoOp::Write, "manifest");
+        fail_all(sim, errno::EIO, IoOp::Write, "manifest");
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
         append(&log, &batch(2, &[10]), Ack::Appended);
         assert!(log.flush(Ack::Written).await.is_err(), "the write fails");
-        let unreadable = fail_all(&sim, errno::EIO, IoOp::Read, ".log");
+        let unreadable = fail_all(sim, errno::EIO, IoOp::Read, ".log");
         let (log, report) = log.reopen().await.unwrap();
         assert!(!report.damage.is_empty(), "{report:?}");
         sim.disk().lift(unreadable);
@@ -70,13 +67,12 @@ fn a_lookup_finds_batches_that_were_unreadable_at_a_reopen_after_a_backward_cloc
 /// error, not an empty result.
 #[test]
 fn a_timestamp_lookup_in_unreadable_data_returns_an_error() {
-    let sim = Sim::new(90);
-    sim.run(async {
+    simulate(90, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         let model = append_batches(&log, 0..3, &[10], Ack::Durable).await;
         let times = Vec::from_iter(model.batches.iter().map(|(_, it)| it.base_timestamp));
         log.close().await.unwrap();
-        corrupt_both_manifest_slots(&sim);
+        corrupt_both_manifest_slots(sim);
         sim.disk().delete(index_file(0)).ok();
         let unreadable = Fault::fail(errno::EIO).of(IoOp::Read).on(".log").times(u64::MAX);
         let unreadable = sim.disk().inject(unreadable);

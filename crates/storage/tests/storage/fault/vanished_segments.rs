@@ -16,9 +16,8 @@ async fn open_five_segments(sim: &Sim) -> (Log, Shared<SimPlatform>, LogModel) {
 /// Runs `test` for a deleted and for an emptied `segment`, whose length the log had measured.
 fn with_vanished_segment(segment: u64, test: impl AsyncFn(&Log, &LogModel, bool)) {
     for is_deleted in [true, false] {
-        let sim = Sim::new(1);
-        sim.run(async {
-            let (log, shared, model) = open_five_segments(&sim).await;
+        simulate(1, async |sim| {
+            let (log, shared, model) = open_five_segments(sim).await;
             log.sealed_segments().await;
             match is_deleted {
                 true => sim.disk().delete(log_file(segment)).unwrap(),
@@ -72,9 +71,8 @@ fn a_lookup_by_time_records_a_segment_that_it_passes() {
 #[test]
 fn measuring_a_shortened_segment_or_the_size_of_a_missing_one_records_the_damage() {
     for is_for_retention in [true, false] {
-        let sim = Sim::new(1);
-        sim.run(async {
-            let (log, shared, _) = open_five_segments(&sim).await;
+        simulate(1, async |sim| {
+            let (log, shared, _) = open_five_segments(sim).await;
             if is_for_retention {
                 sim.disk().truncate(log_file(4), 400_000).unwrap();
                 assert_eq!(log.sealed_segments().await.len(), 4);
@@ -90,9 +88,8 @@ fn measuring_a_shortened_segment_or_the_size_of_a_missing_one_records_the_damage
 
 #[test]
 fn a_rebuild_of_an_index_records_the_damage_that_stops_it() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let (log, shared, _) = open_five_segments(&sim).await;
+    simulate(1, async |sim| {
+        let (log, shared, _) = open_five_segments(sim).await;
         sim.disk().delete(index_file(4)).unwrap();
         sim.disk().truncate(log_file(4), 1_000_000).unwrap();
         assert_eq!(poll_one(&log, From::Offset(6)).await.next_offset, 7);
@@ -103,9 +100,8 @@ fn a_rebuild_of_an_index_records_the_damage_that_stops_it() {
 
 #[test]
 fn damage_among_deleted_messages_is_not_recorded() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let (log, shared, _) = open_five_segments(&sim).await;
+    simulate(1, async |sim| {
+        let (log, shared, _) = open_five_segments(sim).await;
         log.delete_before(6).await.unwrap();
         sim.disk().flip_bit(log_file(4), 1_000, 0).unwrap();
         assert_eq!(scrub_and_count_damaged_and_repaired(&log, u64::MAX).await, (0, 0));

@@ -18,9 +18,8 @@ fn consumer_group(id: u32) -> ConsumerKey {
 
 #[test]
 fn stored_offsets_persist_and_are_separate_for_consumers_and_groups() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let log = log_with_messages(&sim, 10).await;
+    simulate(1, async |sim| {
+        let log = log_with_messages(sim, 10).await;
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), None);
         log.store_offset(consumer(1), 4, Ack::Durable).await.unwrap();
         log.store_offset(consumer_group(1), 7, Ack::Appended).await.unwrap();
@@ -55,8 +54,7 @@ fn a_consumer_name_is_hashed_to_its_key() {
 
 #[test]
 fn an_offset_beyond_the_last_message_cannot_be_stored() {
-    let sim = Sim::new(2);
-    sim.run(async {
+    simulate(2, async |sim| {
         let log = open(sim.platform(), small_segment_config()).await;
         let empty = log.store_offset(consumer(1), 0, Ack::Appended).await.unwrap_err();
         assert!(matches!(empty, OffsetError::OutOfRange { offset: 0, last: None }), "{empty}");
@@ -110,9 +108,8 @@ fn the_offset_table_grows_up_to_the_consumer_limit() {
 /// never advance, and would block retention for ever.
 #[test]
 fn no_offset_is_stored_for_a_deleted_group() {
-    let sim = Sim::new(11);
-    sim.run(async {
-        let log = log_with_messages(&sim, 3).await;
+    simulate(11, async |sim| {
+        let log = log_with_messages(sim, 3).await;
         let all = [consumer_group(0), consumer_group(1), consumer_group(2), consumer(0)];
         for key in all {
             log.store_offset(key, 1, Ack::Appended).await.unwrap();
@@ -190,10 +187,9 @@ fn a_consumer_offset_acknowledged_as_durable_survives_a_power_cut() {
 /// cause no immediate write.
 #[test]
 fn several_offset_stores_share_one_write() {
-    let sim = Sim::new(4);
-    sim.run(async {
-        let log = log_with_messages(&sim, 10).await;
-        let writes = count_operations(&sim, IoOp::Write, OFFSETS_FILE);
+    simulate(4, async |sim| {
+        let log = log_with_messages(sim, 10).await;
+        let writes = count_operations(sim, IoOp::Write, OFFSETS_FILE);
         for offset in 0..9 {
             log.store_offset(consumer(1), offset, Ack::Appended).await.unwrap();
         }
@@ -223,9 +219,8 @@ fn several_offset_stores_share_one_write() {
 /// When the table grows, a larger file replaces the old one, atomically and durably.
 #[test]
 fn offsets_survive_a_power_cut_right_after_the_table_grows() {
-    let sim = Sim::new(13);
-    sim.run(async {
-        let log = log_with_messages(&sim, 10).await;
+    simulate(13, async |sim| {
+        let log = log_with_messages(sim, 10).await;
         log.flush(Ack::Durable).await.unwrap();
         let mut grown = 0;
         for id in 0..900 {
@@ -235,7 +230,7 @@ fn offsets_survive_a_power_cut_right_after_the_table_grows() {
                 continue;
             }
             grown += 1;
-            check_after_power_cuts(&sim, 0..10, &small_segment_config(), async |log, _| {
+            check_after_power_cuts(sim, 0..10, &small_segment_config(), async |log, _| {
                 for id in 0..=id {
                     let stored = log.consumer_offset(consumer(id)).unwrap();
                     assert_eq!(stored, Some(u64::from(id % 10)), "{id}, grown {grown} times");
@@ -327,14 +322,13 @@ fn an_offset_beyond_the_end_is_clamped_before_any_append() {
 
 #[test]
 fn appends_are_refused_while_a_clamped_offset_cannot_be_stored() {
-    let sim = Sim::new(5);
-    sim.run(async {
-        let log = log_with_messages(&sim, 30).await;
+    simulate(5, async |sim| {
+        let log = log_with_messages(sim, 30).await;
         log.store_offset(consumer_group(1), 29, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
         sim.disk().truncate(log_file(0), 0).unwrap();
         sim.disk().delete(manifest_path()).unwrap();
-        let fault = fail_all(&sim, errno::EIO, IoOp::Write, OFFSETS_FILE);
+        let fault = fail_all(sim, errno::EIO, IoOp::Write, OFFSETS_FILE);
         let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert!(report.read_only, "{report:?}");
         assert_eq!(log.readable_end(), 0, "the log is gone");
@@ -370,10 +364,9 @@ fn a_failed_offset_store_is_reported_and_retried() {
 
 #[test]
 fn unreadable_offsets_return_an_error_instead_of_none() {
-    let sim = Sim::new(7);
-    sim.run(async {
-        closed_log_with_offset(&sim, 4).await;
-        let fault = fail_offsets_file_opens(&sim);
+    simulate(7, async |sim| {
+        closed_log_with_offset(sim, 4).await;
+        let fault = fail_offsets_file_opens(sim);
         let log = open(sim.platform(), small_segment_config()).await;
         let error = log.consumer_offset(consumer(1)).unwrap_err();
         assert!(matches!(error, OffsetError::Unreadable(_)), "{error}");
@@ -392,9 +385,8 @@ fn unreadable_offsets_return_an_error_instead_of_none() {
 
 #[test]
 fn the_offsets_file_survives_one_damaged_slot_and_reports_damage_to_both() {
-    let sim = Sim::new(8);
-    sim.run(async {
-        let log = log_with_messages(&sim, 10).await;
+    simulate(8, async |sim| {
+        let log = log_with_messages(sim, 10).await;
         log.store_offset(consumer(1), 1, Ack::Durable).await.unwrap();
         log.store_offset(consumer(1), 2, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
@@ -419,9 +411,8 @@ fn the_offsets_file_survives_one_damaged_slot_and_reports_damage_to_both() {
 #[test]
 fn an_empty_zeroed_or_oversized_offsets_file_is_reported_as_damaged() {
     for len in [0, 100, 8192, (32 << 20) + 1] {
-        let sim = Sim::new(8);
-        sim.run(async {
-            log_with_messages(&sim, 10).await.close().await.unwrap();
+        simulate(8, async |sim| {
+            log_with_messages(sim, 10).await.close().await.unwrap();
             sim.disk().put(partition_file(OFFSETS_FILE), &vec![0; len]).unwrap();
             let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
             assert_eq!(report.damage, [OpenDamage::ConsumerOffsets], "{len} bytes");
@@ -432,9 +423,8 @@ fn an_empty_zeroed_or_oversized_offsets_file_is_reported_as_damaged() {
 
 #[test]
 fn offset_files_of_apache_iggy_are_imported() {
-    let sim = Sim::new(9);
-    sim.run(async {
-        log_with_messages(&sim, 50).await.close().await.unwrap();
+    simulate(9, async |sim| {
+        log_with_messages(sim, 50).await.close().await.unwrap();
         let dir = partition_file("offsets");
         let put = |path: &str, bytes: &[u8]| sim.disk().put(dir.join(path), bytes).unwrap();
         put("consumers/7", &OffsetRecord { offset: 41 }.encode());
@@ -461,9 +451,8 @@ fn offset_files_of_apache_iggy_are_imported() {
 
 #[test]
 fn a_poll_from_next_continues_after_the_stored_offset() {
-    let sim = Sim::new(10);
-    sim.run(async {
-        let log = log_with_messages(&sim, 10).await;
+    simulate(10, async |sim| {
+        let log = log_with_messages(sim, 10).await;
         let make_query = |from, messages| PollQuery {
             commit: Some(consumer(1)),
             ..PollQuery::new(from, messages, 1 << 20)
@@ -496,9 +485,8 @@ fn a_poll_from_next_continues_after_the_stored_offset() {
 
 #[test]
 fn a_waiting_poll_returns_on_the_first_message_or_on_timeout() {
-    let sim = Sim::new(11);
-    sim.run(async {
-        let log = log_with_messages(&sim, 2).await;
+    simulate(11, async |sim| {
+        let log = log_with_messages(sim, 2).await;
         let make_query =
             |max_wait| PollQuery { max_wait, ..PollQuery::new(From::Offset(2), 9, 1 << 20) };
         let before = sim.clock().now_us();
@@ -507,7 +495,7 @@ fn a_waiting_poll_returns_on_the_first_message_or_on_timeout() {
         assert!(sim.clock().now_us() - before >= 300_000);
 
         let writer = log.clone();
-        spawn_after(&sim, Duration::from_secs(5), async move {
+        spawn_after(sim, Duration::from_secs(5), async move {
             append(&writer, &batch(7, &[10]), Ack::Appended);
         });
         let before = sim.clock().now_us();
@@ -518,8 +506,7 @@ fn a_waiting_poll_returns_on_the_first_message_or_on_timeout() {
         // A close does not wait for a waiting poll.
         let reader = log.clone();
         let query = PollQuery { from: From::Offset(3), ..make_query(Duration::from_secs(3_600)) };
-        let result =
-            spawn_task(&sim, async move { reader.poll(query).await.map(|it| it.messages) });
+        let result = spawn_task(sim, async move { reader.poll(query).await.map(|it| it.messages) });
         sim.clock().sleep(Duration::from_millis(1)).await;
         let before = sim.clock().now_us();
         log.close().await.unwrap();

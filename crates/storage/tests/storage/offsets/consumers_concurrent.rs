@@ -8,18 +8,17 @@ use corelog_storage::{OffsetError, PollQuery};
 /// not read must stay.
 #[test]
 fn rewinding_a_consumer_stops_a_queued_deletion_from_removing_its_unread_segments() {
-    let sim = Sim::new(13);
-    sim.run(async {
-        let (log, _) = filled_log(&sim, 80).await;
+    simulate(13, async |sim| {
+        let (log, _) = filled_log(sim, 80).await;
         sim.clock().sleep(Duration::from_secs(3)).await;
-        let segments = segment_offsets(&sim);
+        let segments = segment_offsets(sim);
         log.store_offset(consumer(1), 79, Ack::Durable).await.unwrap();
         let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on("manifest"));
         let first = log.trim(segments[1]);
         sim.clock().sleep(Duration::from_millis(50)).await;
         assert_eq!(sim.disk().hits(stall), 1, "the trim is writing the manifest");
         let deleter = log.clone();
-        let deleted = spawn_task(&sim, async move { deleter.delete_segments(u32::MAX).await });
+        let deleted = spawn_task(sim, async move { deleter.delete_segments(u32::MAX).await });
         sim.clock().sleep(Duration::from_millis(50)).await;
         log.store_offset(consumer(1), segments[1], Ack::Appended).await.unwrap();
         sim.disk().lift(stall);
@@ -27,7 +26,7 @@ fn rewinding_a_consumer_stops_a_queued_deletion_from_removing_its_unread_segment
         sim.clock().sleep(Duration::from_secs(1)).await;
         let deleted = deleted.take().expect("it has ended").unwrap();
         assert_eq!((deleted.start, deleted.segments), (segments[1], 0));
-        assert_eq!(segment_offsets(&sim), segments[1..]);
+        assert_eq!(segment_offsets(sim), segments[1..]);
         log.close().await.unwrap();
     });
 }

@@ -48,40 +48,37 @@ async fn assert_offset_updates_work_on_full_disk(sim: &Sim, log: &Log) {
 
 #[test]
 fn offsets_advance_on_a_full_disk_even_after_the_file_failed_to_grow() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let log = log_with_messages(&sim, 10).await;
+    simulate(1, async |sim| {
+        let log = log_with_messages(sim, 10).await;
         log.flush(Ack::Durable).await.unwrap();
         // 253 entries fill a slot of the offsets file, so one more consumer makes the file grow.
         (1..253).for_each(|id| drop(log.store_offset(consumer(id), 1, Ack::Appended)));
         log.store_offset(consumer(0), 1, Ack::Durable).await.unwrap();
-        fill_disk(&sim);
+        fill_disk(sim);
         log.store_offset(consumer(253), 1, Ack::Durable).await.unwrap_err();
         assert!(!sim.disk().exists(partition_file("consumer_offsets.tmp")));
         log.delete_offset(consumer(253), Ack::Durable).await.unwrap();
-        assert_offset_updates_work_on_full_disk(&sim, &log).await;
+        assert_offset_updates_work_on_full_disk(sim, &log).await;
     });
 }
 
 #[test]
 fn a_sparse_offsets_file_is_fully_allocated_after_startup() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let log = open_with_sparse_offsets_file(&sim, 200).await;
+    simulate(1, async |sim| {
+        let log = open_with_sparse_offsets_file(sim, 200).await;
         sim.clock().sleep(Duration::from_secs(2)).await;
-        assert_offset_updates_work_on_full_disk(&sim, &log).await;
+        assert_offset_updates_work_on_full_disk(sim, &log).await;
     });
 }
 
 #[test]
 fn a_sparse_offsets_file_is_overwritten_in_place_until_there_is_space() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let log = open_with_sparse_offsets_file(&sim, 29).await;
-        assert_offset_updates_work_on_full_disk(&sim, &log).await;
+    simulate(1, async |sim| {
+        let log = open_with_sparse_offsets_file(sim, 29).await;
+        assert_offset_updates_work_on_full_disk(sim, &log).await;
         sim.disk().set_capacity(u64::MAX);
         log.store_offset(consumer(0), 7, Ack::Durable).await.unwrap();
-        assert_eq!(offset_after_power_cut(&sim, 1, 0), Some(7));
+        assert_eq!(offset_after_power_cut(sim, 1, 0), Some(7));
     });
 }
 

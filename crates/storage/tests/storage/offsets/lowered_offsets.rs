@@ -131,9 +131,8 @@ fn an_offset_that_a_startup_could_not_import_does_not_return_above_new_messages(
 fn neither_one_failed_read_nor_an_unreadable_older_slot_on_a_full_disk_loses_an_offset() {
     let fault = || Fault::fail(errno::EIO).of(IoOp::Read).on(OFFSETS_FILE);
     for fault in [fault().over(4096..8192).for_ever(), fault().over(0..4096).times(1)] {
-        let sim = Sim::new(1);
-        sim.run(async {
-            let log = log_with_messages(&sim, 3).await;
+        simulate(1, async |sim| {
+            let log = log_with_messages(sim, 3).await;
             log.store_offset(consumer(1), 2, Ack::Durable).await.unwrap();
             log.close().await.unwrap();
             sim.disk().set_capacity(sim.disk().used());

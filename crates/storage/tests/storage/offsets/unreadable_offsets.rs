@@ -24,15 +24,14 @@ fn stored_offset(log: &Log, key: ConsumerKey) -> Option<u64> {
 
 #[test]
 fn unreadable_offsets_are_retried_and_the_partition_resumes() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let (log, _) = filled_log(&sim, 40).await;
+    simulate(1, async |sim| {
+        let (log, _) = filled_log(sim, 40).await;
         log.store_offset(consumer(1), 30, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
-        let segments = segment_offsets(&sim);
+        let segments = segment_offsets(sim);
         assert!(segments.len() > 2 && segments[1] <= 30, "{segments:?}");
 
-        let fault = fail_offsets_file_opens(&sim);
+        let fault = fail_offsets_file_opens(sim);
         let log = open(sim.platform(), small_segment_config()).await;
         sim.clock().sleep(Duration::from_secs(5)).await;
         let error = log.consumer_offset(consumer(1)).unwrap_err();
@@ -53,7 +52,7 @@ fn unreadable_offsets_are_retried_and_the_partition_resumes() {
         assert_eq!(stored_offset(&log, consumer(1)), Some(30));
         assert_eq!(append_one(&log, 40, 10).await, 40);
         assert!(log.delete_segments(9).await.unwrap().segments > 0);
-        let opens = count_operations(&sim, IoOp::Open, OFFSETS_FILE);
+        let opens = count_operations(sim, IoOp::Open, OFFSETS_FILE);
         sim.clock().sleep(Duration::from_secs(10)).await;
         assert_eq!(sim.disk().hits(opens), 0, "once is enough");
         log.close().await.unwrap();
@@ -121,9 +120,8 @@ fn groups_deleted_while_offsets_are_unreadable_lose_their_offsets() {
 /// Idle handles are closed to free a descriptor for the offsets file, as for any other file.
 #[test]
 fn idle_handles_are_closed_to_open_the_offsets_file() {
-    let sim = Sim::new(4);
-    sim.run(async {
-        closed_log_with_offset(&sim, 4).await;
+    simulate(4, async |sim| {
+        closed_log_with_offset(sim, 4).await;
         let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
         let shared = Shared::new(sim.platform().clone(), limits);
         let other = Location { dir: partition_file("other"), ..default_location() };
@@ -140,9 +138,8 @@ fn idle_handles_are_closed_to_open_the_offsets_file() {
 /// A file written by a newer release is left unchanged, and reading it is not retried.
 #[test]
 fn an_offsets_file_from_a_newer_release_is_left_unchanged() {
-    let sim = Sim::new(5);
-    sim.run(async {
-        closed_log_with_offset(&sim, 4).await;
+    simulate(5, async |sim| {
+        closed_log_with_offset(sim, 4).await;
         let path = partition_file(OFFSETS_FILE);
         let mut newer = sim.disk().contents(&path).unwrap();
         newer[16] = 3;
@@ -153,7 +150,7 @@ fn an_offsets_file_from_a_newer_release_is_left_unchanged() {
         let error = log.consumer_offset(consumer(1)).unwrap_err();
         assert!(matches!(error, OffsetError::Unreadable(_)), "{error}");
         assert!(matches!(append_and_get_error(&log), Some(AppendError::Offsets(_))));
-        let opens = count_operations(&sim, IoOp::Open, OFFSETS_FILE);
+        let opens = count_operations(sim, IoOp::Open, OFFSETS_FILE);
         sim.clock().sleep(Duration::from_secs(10)).await;
         assert_eq!(sim.disk().hits(opens), 0);
         log.close().await.unwrap();
@@ -176,12 +173,11 @@ fn a_close_does_not_wait_for_offset_read_retries_and_observers_learn_of_failed_r
             self.0.borrow_mut().push(text);
         }
     }
-    let sim = Sim::new(6);
-    sim.run(async {
-        closed_log_with_offset(&sim, 4).await;
-        let fault = fail_offsets_file_opens(&sim);
+    simulate(6, async |sim| {
+        closed_log_with_offset(sim, 4).await;
+        let fault = fail_offsets_file_opens(sim);
         let recorder = Rc::new(NoticeRecorder(RefCell::default()));
-        let shared = default_shared(&sim).observed_by(recorder.clone());
+        let shared = default_shared(sim).observed_by(recorder.clone());
         for pause_ms in [0, 10, 1_000] {
             let log = open_at(&shared, default_location(), LogConfig::default()).await;
             sim.clock().sleep(Duration::from_millis(pause_ms)).await;

@@ -159,20 +159,19 @@ fn segments_are_deleted_only_below_durable_consumer_offsets() {
     }
     // Offsets stored since startup also allow deletion only once they are durable. Until then, the
     // previous durable offset limits which segments are deleted.
-    let sim = Sim::new(1);
-    sim.run(async {
-        let (log, _) = filled_log(&sim, 60).await;
+    simulate(1, async |sim| {
+        let (log, _) = filled_log(sim, 60).await;
         log.store_offset(consumer(1), DURABLE_OFFSET, Ack::Durable).await.unwrap();
         log.store_offset(consumer(1), UNSYNCED_OFFSET, Ack::Appended).await.unwrap();
-        let full = fail_all(&sim, errno::EIO, IoOp::Write, OFFSETS_FILE);
+        let full = fail_all(sim, errno::EIO, IoOp::Write, OFFSETS_FILE);
         assert_eq!(log.delete_segments(9).await.unwrap().segments, 0);
         sim.disk().lift(full);
         assert!(log.delete_segments(9).await.unwrap().start > DURABLE_OFFSET + 1);
-        assert_offset_is_durable(&sim, UNSYNCED_OFFSET, "segments were deleted");
+        assert_offset_is_durable(sim, UNSYNCED_OFFSET, "segments were deleted");
         // A deleted offset no longer blocks retention, once the deletion is durable.
         log.delete_offset(consumer(1), Ack::Appended).await.unwrap();
         assert!(log.delete_segments(9).await.unwrap().segments > 0);
-        assert_eq!(consumer_offset_after_power_cut(&sim, 1).0, None);
+        assert_eq!(consumer_offset_after_power_cut(sim, 1).0, None);
         log.close().await.unwrap();
     });
 }

@@ -13,8 +13,7 @@ fn no_cache_limits() -> SharedLimits {
 
 #[test]
 fn a_poll_by_time_finds_the_first_batch_that_is_only_in_memory() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let log = open_uncached(sim.platform(), LogConfig::default()).await;
         append_and_flush(&log, &batch(1, &[1_000]), Ack::Written).await;
         sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
@@ -29,8 +28,7 @@ fn a_poll_by_time_finds_the_first_batch_that_is_only_in_memory() {
 
 #[test]
 fn a_poll_by_time_finds_the_first_batch_of_a_segment_that_is_only_in_memory() {
-    let sim = Sim::new(2);
-    sim.run(async {
+    simulate(2, async |sim| {
         let log = open(sim.platform(), small_segment_config()).await;
         append_and_flush(&log, &batch(1, &[1 << 20]), Ack::Written).await;
         let first = append(&log, &batch(2, &[100]), Ack::Appended);
@@ -48,8 +46,7 @@ fn a_poll_by_time_finds_the_first_batch_of_a_segment_that_is_only_in_memory() {
 fn a_batch_longer_than_the_cache_is_served_while_its_writes_are_in_flight() {
     // The start of the batch is written while its end is still in flight, so the whole batch must
     // stay in memory.
-    let sim = Sim::new(3);
-    sim.run(async {
+    simulate(3, async |sim| {
         let limits = SharedLimits { writes_in_flight: 1, ..no_cache_limits() };
         let log = open_limited(sim.platform(), LogConfig::default(), limits).await;
         append_and_flush(&log, &batch(1, &[100]), Ack::Written).await;
@@ -69,8 +66,7 @@ fn a_batch_longer_than_the_cache_is_served_while_its_writes_are_in_flight() {
 
 #[test]
 fn a_poll_in_progress_holds_no_file_lock_after_a_close() {
-    let sim = Sim::new(4);
-    sim.run(async {
+    simulate(4, async |sim| {
         let log = open_uncached(sim.platform(), LogConfig::default()).await;
         append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         sim.disk().inject(Fault::delay(Duration::from_millis(500)).of(IoOp::Read).on(".log"));
@@ -87,8 +83,7 @@ fn a_poll_in_progress_holds_no_file_lock_after_a_close() {
 fn a_poll_that_outlives_its_partition_leaves_no_stale_file_handle() {
     // Simulate a purge: the directory is moved away and a new partition with the same id is
     // created, while a poll of the old partition is still opening a segment.
-    let sim = Sim::new(5);
-    sim.run(async {
+    simulate(5, async |sim| {
         let shared = Shared::new(sim.platform().clone(), no_cache_limits());
         let open = || open_at(&shared, default_location(), small_segment_config());
         let log = open().await;
@@ -122,8 +117,7 @@ fn the_readable_end_never_moves_back_while_buffers_are_scarce() {
     // reuse the buffer that holds the start, or data that one poll has served would be unavailable
     // to the next poll.
     for seed in 0..40 {
-        let sim = Sim::new(seed);
-        sim.run(async {
+        simulate(seed, async |sim| {
             sim.disk().buffers().set_limit(12 << 10);
             let limits = SharedLimits { write_bytes: 4 << 10, ..no_cache_limits() };
             let log = open_limited(sim.platform(), LogConfig::default(), limits).await;

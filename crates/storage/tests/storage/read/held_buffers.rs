@@ -53,15 +53,14 @@ fn a_poll_over_its_buffer_budget_stops_at_the_end_of_a_segment() {
 
 #[test]
 fn a_poisoned_partition_releases_the_buffers_of_unwritten_batches() {
-    let sim = Sim::new(3);
-    sim.run(async {
+    simulate(3, async |sim| {
         let limits = SharedLimits { write_bytes: 64 << 10, ..SharedLimits::default() };
         let log = open_limited(sim.platform(), LogConfig::default(), limits).await;
         let kept = batch(1, &[10_000]);
         append_and_flush(&log, &kept, Ack::Written).await;
         let before = sim.disk().buffers().used();
         sim.disk().set_delay_us(1_000..=1_000);
-        let fault = fail_all(&sim, errno::EIO, IoOp::Write, ".log");
+        let fault = fail_all(sim, errno::EIO, IoOp::Write, ".log");
         for tag in 2..100 {
             append(&log, &batch(tag, &[30_000]), Ack::Appended);
         }
@@ -167,8 +166,7 @@ fn a_close_succeeds_while_readers_hold_all_buffers() {
 /// an append that waits for buffers would take it.
 #[test]
 fn offsets_become_durable_while_a_slow_append_holds_all_buffers() {
-    let sim = Sim::new(7);
-    sim.run(async {
+    simulate(7, async |sim| {
         sim.disk().buffers().set_limit(64 << 10);
         let limits = SharedLimits { write_bytes: 4 << 10, ..no_cache_limits() };
         let log = open_limited(sim.platform(), LogConfig::default(), limits).await;

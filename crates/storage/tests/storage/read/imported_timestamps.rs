@@ -315,8 +315,7 @@ fn zeroed_batches_at_the_end_are_reported_as_corrupt() {
 #[test]
 fn origin_timestamps_affect_neither_lookups_nor_segment_age() {
     let ten_years = 10 * 365 * 86_400 * 1_000_000_u64;
-    let sim = Sim::new(3);
-    sim.run(async {
+    simulate(3, async |sim| {
         let log = open(sim.platform(), small_segment_config()).await;
         let now = append_and_flush(&log, &batch(0, &[10]), Ack::Appended).await.base_timestamp;
         let claims = [0, 1, now / 1_000_000, now / 1_000, now + ten_years, u64::MAX];

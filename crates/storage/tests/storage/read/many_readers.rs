@@ -16,9 +16,8 @@ fn check_read_amplification(
     per_poll: u32,
     messages: u64,
 ) {
-    let sim = Sim::new(readers + per_batch);
-    sim.run(async {
-        let shared = default_shared(&sim);
+    simulate(readers + per_batch, async |sim| {
+        let shared = default_shared(sim);
         let bytes = batch(1, &vec![1000; per_batch as usize]);
         let config = if partitions > 64 {
             LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() }

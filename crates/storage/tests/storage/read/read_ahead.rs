@@ -346,8 +346,7 @@ fn a_timestamp_lookup_reports_only_damage_on_its_search_path() {
 #[test]
 fn a_sequential_reader_sees_every_batch_during_appends_and_rolls() {
     for seed in 0..10 {
-        let sim = Sim::new(seed);
-        sim.run(async {
+        simulate(seed, async |sim| {
             let mut rng = Rng::new(seed);
             let limits = SharedLimits { cache_bytes: 64 << 10, ..read_ahead_limits(128 << 10) };
             let log = open_limited(sim.platform(), small_segment_config(), limits).await;
@@ -411,10 +410,9 @@ fn a_failed_large_read_is_retried_for_only_the_requested_batch() {
 
 #[test]
 fn a_cached_file_range_is_not_used_for_data_written_after_it_was_read() {
-    let sim = Sim::new(12);
-    sim.run(async {
+    simulate(12, async |sim| {
         let limits = SharedLimits { cache_bytes: 512 << 10, ..read_ahead_limits(128 << 10) };
-        let (log, _) = open_log_and_shard_state(&sim, limits).await;
+        let (log, _) = open_log_and_shard_state(sim, limits).await;
         let mut model = LogModel::default();
         // In each round, the end of the file is read and cached while its last block is only partly
         // filled.

@@ -39,10 +39,9 @@ fn spawn_readers(sim: &Sim, logs: &[Log]) -> Rc<Cell<usize>> {
 
 #[test]
 fn many_readers_with_large_polls_get_large_reads() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let (shared, logs) = create_uncached_logs(&sim, 64, 60).await;
-        let finished = spawn_readers(&sim, &logs);
+    simulate(1, async |sim| {
+        let (shared, logs) = create_uncached_logs(sim, 64, 60).await;
+        let finished = spawn_readers(sim, &logs);
         sim.clock().sleep(Duration::from_secs(60)).await;
         assert_eq!(finished.get(), 64);
         let counts = shared.counts();
@@ -69,17 +68,16 @@ fn while_reads_queue_a_large_poll_needs_about_one_read() {
 
 #[test]
 fn reads_that_hang_do_not_block_other_partitions() {
-    let sim = Sim::new(2);
-    sim.run(async {
-        let (_, logs) = create_uncached_logs(&sim, 2, 100).await;
+    simulate(2, async |sim| {
+        let (_, logs) = create_uncached_logs(sim, 2, 100).await;
         let hang = Fault::stall().of(IoOp::Read).on("/0/00000000000000000000.log").for_ever();
         let hang = sim.disk().inject(hang);
         let log = logs[0].clone();
-        let stuck = spawn_task(&sim, async move {
+        let stuck = spawn_task(sim, async move {
             log.poll(query(From::First, u32::MAX, 8 << 20)).await.is_ok()
         });
         sim.clock().sleep(Duration::from_millis(10)).await;
-        let finished = spawn_readers(&sim, &logs[1..]);
+        let finished = spawn_readers(sim, &logs[1..]);
         sim.clock().sleep(Duration::from_secs(5)).await;
         assert_eq!((finished.get(), stuck.take()), (1, None));
         sim.disk().lift(hang);
@@ -91,9 +89,8 @@ fn reads_that_hang_do_not_block_other_partitions() {
 #[test]
 fn reads_in_flight_are_limited_and_the_limit_is_lower_during_a_write() {
     let started = |is_writing: bool| {
-        let sim = Sim::new(3);
-        sim.run(async {
-            let (_, logs) = create_uncached_logs(&sim, 16, 20).await;
+        simulate(3, async |sim| {
+            let (_, logs) = create_uncached_logs(sim, 16, 20).await;
             sim.clock().sleep(Duration::from_secs(1)).await;
             let slow = |op| Fault::delay(Duration::from_secs(1)).of(op).on(".log").for_ever();
             sim.disk().inject(slow(IoOp::Read));
@@ -103,7 +100,7 @@ fn reads_in_flight_are_limited_and_the_limit_is_lower_during_a_write() {
                 sim.clock().sleep(Duration::from_millis(100)).await;
             }
             let before = sim.disk().count(IoOp::Read);
-            spawn_readers(&sim, &logs[1..]);
+            spawn_readers(sim, &logs[1..]);
             sim.clock().sleep(Duration::from_millis(40)).await;
             sim.disk().count(IoOp::Read) - before
         })

@@ -92,13 +92,12 @@ fn a_reader_gets_every_offset_exactly_once_after_reopening() {
 /// continuously.
 #[test]
 fn polls_find_the_end_of_the_log_during_segment_rolls() {
-    let sim = Sim::new(3);
-    sim.run(async {
+    simulate(3, async |sim| {
         let log = open_uncached(sim.platform(), small_segment_config()).await;
         let first = append_and_flush(&log, &batch(0, &[1 << 20]), Ack::Appended).await;
         assert_eq!(first.base_offset, 0);
         let appending = log.clone();
-        let appended = spawn_task(&sim, async move {
+        let appended = spawn_task(sim, async move {
             append_batches(&appending, 1..120, &[500_000, 500_000], Ack::Written).await;
         });
         let mut rounds = 0;

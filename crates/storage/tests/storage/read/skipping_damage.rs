@@ -165,16 +165,15 @@ fn an_index_that_points_beyond_a_truncated_segment_is_not_trusted() {
 
 #[test]
 fn a_stray_segment_that_starts_inside_a_batch_is_reported_as_corrupt() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let log = open(sim.platform(), small_segment_config()).await;
         let mut times = Vec::new();
-        while segment_offsets(&sim).len() < 3 {
+        while segment_offsets(sim).len() < 3 {
             let appended = append_and_flush(&log, &batch(1, &[5_000; 2]), Ack::Durable).await;
             times.push(appended.base_timestamp);
         }
         log.close().await.unwrap();
-        let next = segment_offsets(&sim)[1];
+        let next = segment_offsets(sim)[1];
         sim.disk().put(log_file(3), &[]).unwrap();
         let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(poll(&log, From::First, 1_000, 8 << 20).await.unwrap().next_offset, 4);

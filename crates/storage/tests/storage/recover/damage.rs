@@ -347,8 +347,7 @@ fn zeroed_batches_in_a_sealed_segment_do_not_advance_the_end_offset() {
 
 #[test]
 fn a_second_open_fails_while_the_partition_is_locked() {
-    let sim = Sim::new(14);
-    sim.run(async {
+    simulate(14, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         let second = try_open(sim.platform(), LogConfig::default()).await;
         assert!(matches!(second.map(|_| ()), Err(OpenError::Locked { .. })));

@@ -18,18 +18,17 @@ fn durable_mark(sim: &Sim) -> Mark {
 
 #[test]
 fn the_durable_mark_lags_by_at_most_one_second() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         for tag in 0..5 {
             append_and_flush(&log, &batch(tag, &[1_000]), Ack::Durable).await;
             sim.clock().sleep(Duration::from_millis(300)).await;
         }
-        assert!(durable_mark(&sim).next_offset >= 1, "more than a second after the first one");
+        assert!(durable_mark(sim).next_offset >= 1, "more than a second after the first one");
         // One second for the timer, and some time for the manifest write.
         sim.clock().sleep(Duration::from_millis(1_050)).await;
-        assert_eq!(durable_mark(&sim).next_offset, 5);
-        assert_eq!(durable_mark(&sim).next_offset, log.watermarks().durable());
+        assert_eq!(durable_mark(sim).next_offset, 5);
+        assert_eq!(durable_mark(sim).next_offset, log.watermarks().durable());
     });
 }
 
@@ -56,18 +55,17 @@ fn the_durable_mark_lags_by_at_most_64_mib() {
 
 #[test]
 fn sealing_advances_the_durable_mark_and_closing_moves_it_to_the_log_end() {
-    let sim = Sim::new(3);
-    sim.run(async {
+    simulate(3, async |sim| {
         let log = open(sim.platform(), small_segment_config()).await;
         append_and_flush(&log, &batch(1, &[1 << 20]), Ack::Written).await;
-        assert_eq!(durable_mark(&sim).next_offset, 0);
+        assert_eq!(durable_mark(sim).next_offset, 0);
         append_and_flush(&log, &batch(2, &[10]), Ack::Written).await;
         sim.clock().sleep(Duration::from_millis(100)).await;
-        let Mark { segment, position, next_offset, .. } = durable_mark(&sim);
+        let Mark { segment, position, next_offset, .. } = durable_mark(sim);
         assert_eq!((segment, position, next_offset), (1, 0, 1), "nobody asked for a sync");
         let last = append_and_flush(&log, &batch(3, &[10]), Ack::Appended).await;
         log.close().await.unwrap();
-        let Mark { segment, position, next_offset, last_timestamp } = durable_mark(&sim);
+        let Mark { segment, position, next_offset, last_timestamp } = durable_mark(sim);
         let len = sim.disk().durable_contents(log_file(1)).unwrap().len() as u64;
         assert_eq!((segment, position, next_offset), (1, len, 3));
         assert_eq!(last_timestamp, last.base_timestamp);

@@ -46,8 +46,7 @@ fn an_index_entry_for_a_lost_batch_does_not_break_timestamp_lookups() {
 
 #[test]
 fn timestamps_keep_increasing_after_an_empty_last_segment() {
-    let sim = Sim::new(5);
-    sim.run(async {
+    simulate(5, async |sim| {
         // The disk is full, so the segment that the roll creates stays empty.
         let log = open(sim.platform(), small_segment_config()).await;
         let first = append_and_flush(&log, &batch(1, &[100]), Ack::Written).await;
@@ -177,8 +176,7 @@ fn an_invalid_config_is_refused_before_any_file_is_created() {
 
 #[test]
 fn an_index_that_could_not_be_read_once_is_read_the_next_time() {
-    let sim = Sim::new(11);
-    sim.run(async {
+    simulate(11, async |sim| {
         append_batches_and_close(sim.platform(), small_segment_config(), &[5_000; 300]).await;
         let log = open_uncached(sim.platform(), small_segment_config()).await;
         let cost = async |offset: u64| {

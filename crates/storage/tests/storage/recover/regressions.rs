@@ -7,12 +7,11 @@ use crate::common::*;
 
 #[test]
 fn a_failed_retry_to_read_consumer_offsets_does_not_reset_them() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let log = log_with_messages(&sim, 5).await;
+    simulate(1, async |sim| {
+        let log = log_with_messages(sim, 5).await;
         log.store_offset(consumer(1), 3, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
-        let fail = |code, op| fail_all(&sim, code, op, "consumer_offsets");
+        let fail = |code, op| fail_all(sim, code, op, "consumer_offsets");
         let opens = fail(errno::EMFILE, IoOp::Open);
         let reads = fail(errno::EIO, IoOp::Read);
         let log = open(sim.platform(), small_segment_config()).await;

@@ -160,8 +160,7 @@ fn durable_batches_survive_a_power_cut_right_after_a_fault() {
 
 #[test]
 fn reopening_a_healthy_or_closed_partition_is_refused() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         append_and_flush(&log, &batch(1, &[10]), Ack::Written).await;
         assert!(matches!(log.reopen().await, Err(ReopenError::NotPoisoned)));
@@ -174,8 +173,7 @@ fn reopening_a_healthy_or_closed_partition_is_refused() {
 /// A reopen waits for a hung write. The old instance serves polls in the meantime.
 #[test]
 fn a_reopen_waits_for_in_flight_writes_while_polls_are_still_served() {
-    let sim = Sim::new(2);
-    sim.run(async {
+    simulate(2, async |sim| {
         let log = open(sim.platform(), LogConfig::default()).await;
         let mut model = LogModel::default();
         model.append(&log, batch(0, &[3_000_000]), Ack::Written).await;
@@ -186,7 +184,7 @@ fn a_reopen_waits_for_in_flight_writes_while_polls_are_still_served() {
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert!(matches!(lost.get().unwrap(), Err(AppendError::Poisoned(_))));
         let old = log.clone();
-        let new = spawn_task(&sim, async move { old.reopen().await });
+        let new = spawn_task(sim, async move { old.reopen().await });
         sim.clock().sleep(Duration::from_secs(60)).await;
         assert!(new.take().is_none(), "the write may still land");
         model.assert_matches(&log, &mut Rng::new(1)).await;
@@ -206,8 +204,7 @@ fn a_reopen_waits_for_in_flight_writes_while_polls_are_still_served() {
 #[test]
 fn a_failed_reopen_reports_its_cause_and_loses_nothing() {
     for (op, on) in [(IoOp::Write, ".log"), (IoOp::Open, ".log"), (IoOp::SetLen, ".log")] {
-        let sim = Sim::new(3);
-        sim.run(async {
+        simulate(3, async |sim| {
             let log = open(sim.platform(), LogConfig::default()).await;
             let mut history = AppendHistory::default();
             for tag in 0..5 {
@@ -216,7 +213,7 @@ fn a_failed_reopen_reports_its_cause_and_loses_nothing() {
             }
             sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync).on(".log"));
             assert!(log.flush(Ack::Durable).await.is_err());
-            let fault = fail_all(&sim, errno::EIO, op, on);
+            let fault = fail_all(sim, errno::EIO, op, on);
             let Err(error) = log.reopen().await else { panic!("{op:?} does not fail") };
             assert!(matches!(error, ReopenError::Open(_)), "{error}");
             assert!(error.to_string().contains(on), "{error}");
@@ -233,8 +230,7 @@ fn a_failed_reopen_reports_its_cause_and_loses_nothing() {
 /// corruption, not as a torn tail.
 #[test]
 fn a_reopen_reports_damage_in_durable_batches_without_truncating() {
-    let sim = Sim::new(4);
-    sim.run(async {
+    simulate(4, async |sim| {
         // Recovery starts at the last index entry, which must precede the damage.
         let config = LogConfig { index_step: 64 << 10, ..LogConfig::default() };
         let log = open(sim.platform(), config).await;
@@ -260,10 +256,9 @@ fn a_partition_reopened_while_all_writes_fail_serves_its_durable_batches() {
     for scenario in SCENARIOS.into_iter().filter(|scenario| scenario.enforce_fsync) {
         let mut unsynced = 0;
         for seed in 0..20 {
-            let sim = Sim::new(seed);
-            sim.run(async {
+            simulate(seed, async |sim| {
                 let Some((mut log, history, fault)) =
-                    append_until_poisoned(&sim, scenario, seed).await
+                    append_until_poisoned(sim, scenario, seed).await
                 else {
                     return;
                 };

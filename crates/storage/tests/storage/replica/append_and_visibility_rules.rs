@@ -32,8 +32,7 @@ fn a_replica_stores_only_leader_batches_with_the_next_offset_and_a_later_timesta
 
 #[test]
 fn local_timestamps_continue_above_a_future_timestamp_from_the_leader() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let log = open(sim.platform(), small_segment_config()).await;
         let future = sim.clock().now_us() + 5_000_000;
         append_from_leader(&log, &stamp_batch_header(&batch(1, &[10]), PARTITION_ID, 0, future))
@@ -46,9 +45,8 @@ fn local_timestamps_continue_above_a_future_timestamp_from_the_leader() {
 
 #[test]
 fn polls_consumer_offsets_and_trims_are_limited_to_the_visible_end() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let (log, _) = open_replica(&sim).await;
+    simulate(1, async |sim| {
+        let (log, _) = open_replica(sim).await;
         append_up_to(&log, 0, 20).await;
         let served = async |from| {
             poll(&log, from, u32::MAX, 8 << 20)
@@ -67,19 +65,18 @@ fn polls_consumer_offsets_and_trims_are_limited_to_the_visible_end() {
         assert!(matches!(hidden, Err(OffsetError::OutOfRange { last: Some(8), .. })));
         assert_eq!(log.trim(20).await.unwrap().start, 8);
         log.close().await.unwrap();
-        let bounds = open_replica(&sim).await.0.bounds();
+        let bounds = open_replica(sim).await.0.bounds();
         assert_eq!((bounds.start, bounds.visible, bounds.end), (8, 8, 20));
     });
 }
 
 #[test]
 fn a_long_poll_ends_when_the_visible_end_moves() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let (log, _) = open_replica(&sim).await;
+    simulate(1, async |sim| {
+        let (log, _) = open_replica(sim).await;
         append_up_to(&log, 0, 2).await;
         let leader = log.clone();
-        spawn_after(&sim, Duration::from_secs(1), async move { leader.set_visible(1) });
+        spawn_after(sim, Duration::from_secs(1), async move { leader.set_visible(1) });
         let began = sim.clock().now_us();
         let waiting = PollQuery { max_wait: Duration::from_secs(60), ..query(From::First, 9, 1) };
         assert_eq!(log.poll(waiting).await.unwrap().messages, 1);
@@ -89,9 +86,8 @@ fn a_long_poll_ends_when_the_visible_end_moves() {
 
 #[test]
 fn a_replication_read_from_mid_batch_returns_the_whole_batch_from_memory_or_disk() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let (log, _) = open_replica(&sim).await;
+    simulate(1, async |sim| {
+        let (log, _) = open_replica(sim).await;
         append_up_to(&log, 0, 12).await;
         for offset in [1, 11] {
             let read = log.read_batches(query(From::Offset(offset), 1, 8 << 20)).await.unwrap();
@@ -104,9 +100,8 @@ fn a_replication_read_from_mid_batch_returns_the_whole_batch_from_memory_or_disk
 
 #[test]
 fn a_refused_truncation_or_reset_changes_nothing() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let (log, _) = open_replica(&sim).await;
+    simulate(1, async |sim| {
+        let (log, _) = open_replica(sim).await;
         let stored = append_up_to(&log, 0, 12).await;
         log.set_visible(4);
         for (cut, expected) in [

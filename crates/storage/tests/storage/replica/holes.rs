@@ -64,9 +64,8 @@ async fn sleep_secs(sim: &Sim, seconds: u64) {
 #[test]
 fn missing_ranges_at_both_log_ends_are_fetched_in_the_background_after_a_restart() {
     for held in [0, 2, 8] {
-        let sim = Sim::new(1);
-        sim.run(async {
-            let log = truncate_or_reset(&open_replica(&sim).await.0, Cut::Reset(10)).await;
+        simulate(1, async |sim| {
+            let log = truncate_or_reset(&open_replica(sim).await.0, Cut::Reset(10)).await;
             append_up_to(&log, 0, 10 + held).await;
             log.set_visible(40);
             let log = extend_with_missing_offsets(&log, u64::MAX, 20).await;
@@ -78,10 +77,10 @@ fn missing_ranges_at_both_log_ends_are_fetched_in_the_background_after_a_restart
             let expected = if held == 0 { vec![(0, 30)] } else { vec![(0, 10), (10 + held, 30)] };
             assert_eq!(missing_offset_ranges(&log).await, expected);
             log.close().await.unwrap();
-            let (log, _) = open_replica(&sim).await;
+            let (log, _) = open_replica(sim).await;
             log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
             log.set_visible(30);
-            sleep_secs(&sim, 5).await;
+            sleep_secs(sim, 5).await;
             append_up_to(&log, 0, 32).await;
             assert_eq!((log.bounds().start, missing_offset_ranges(&log).await), (0, vec![]));
         });
@@ -91,9 +90,8 @@ fn missing_ranges_at_both_log_ends_are_fetched_in_the_background_after_a_restart
 #[test]
 fn a_truncation_in_or_next_to_damage_keeps_every_intact_batch_below_it() {
     for end in (0..=22).step_by(2) {
-        let sim = Sim::new(1);
-        sim.run(async {
-            let (log, _) = open_replica(&sim).await;
+        simulate(1, async |sim| {
+            let (log, _) = open_replica(sim).await;
             append_up_to(&log, 0, 10).await;
             let log = extend_with_missing_offsets(&log, 0, 16).await;
             append_up_to(&log, 0, 22).await;
@@ -109,7 +107,7 @@ fn a_truncation_in_or_next_to_damage_keeps_every_intact_batch_below_it() {
             let lost: Vec<_> = lost.map(|(from, to)| (from, end.min(to))).collect();
             assert_eq!(missing_offset_ranges(&log).await, lost, "{end}");
             log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
-            sleep_secs(&sim, 5).await;
+            sleep_secs(sim, 5).await;
             assert_eq!(missing_offset_ranges(&log).await, [], "{end}");
         });
     }
@@ -117,9 +115,8 @@ fn a_truncation_in_or_next_to_damage_keeps_every_intact_batch_below_it() {
 
 #[test]
 fn missing_offsets_that_a_peer_has_are_served_and_copied_to_the_replica() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let log = extend_with_missing_offsets(&open_replica(&sim).await.0, 0, 30).await;
+    simulate(1, async |sim| {
+        let log = extend_with_missing_offsets(&open_replica(sim).await.0, 0, 30).await;
         log.set_visible(30);
         log.set_repair_source(Some(Arc::new(FakePeer(|offset| match offset {
             0..4 => Some(SourceError::Deleted),
@@ -129,11 +126,11 @@ fn missing_offsets_that_a_peer_has_are_served_and_copied_to_the_replica() {
         let lost = poll(&log, From::Offset(10), 1, 1).await;
         assert!(matches!(lost, Err(PollError::Corrupt { resume_offset: Some(16), .. })));
         assert_eq!(poll_one(&log, From::Offset(17)).await.next_offset, 18);
-        sleep_secs(&sim, 2).await;
+        sleep_secs(sim, 2).await;
         assert_eq!(missing_offset_ranges(&log).await, [(0, 4), (10, 16), (20, 22)]);
         assert_eq!(log.bounds().last_timestamp, 29_000);
         log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
-        sleep_secs(&sim, 5).await;
+        sleep_secs(sim, 5).await;
         assert_eq!(missing_offset_ranges(&log).await, []);
     });
 }
@@ -158,9 +155,8 @@ fn missing_offsets_beyond_the_visible_end_are_fetched_soon_after_they_become_vis
 
 #[test]
 fn a_replica_stays_in_the_refilling_state_while_a_peer_may_have_its_missing_messages() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let log = extend_with_missing_offsets(&open_replica(&sim).await.0, 0, 30).await;
+    simulate(1, async |sim| {
+        let log = extend_with_missing_offsets(&open_replica(sim).await.0, 0, 30).await;
         let state = || (log.condition(), log.stats().missing_messages);
         let refuse_from = |first, why: SourceError| {
             let peer = FakePeer(move |offset| match offset {
@@ -173,11 +169,11 @@ fn a_replica_stays_in_the_refilling_state_while_a_peer_may_have_its_missing_mess
         log.set_start(4);
         refuse_from(20, SourceError::Unavailable("down".to_owned()));
         assert_eq!(state(), (Condition::Refilling, 26));
-        sleep_secs(&sim, 60).await;
+        sleep_secs(sim, 60).await;
         assert_eq!(state(), (Condition::Refilling, 10));
         append_up_to(&log, 0, 32).await;
         refuse_from(26, SourceError::Damaged);
-        sleep_secs(&sim, 10).await;
+        sleep_secs(sim, 10).await;
         assert_eq!(state(), (Condition::Serving, 0));
         assert_eq!(missing_offset_ranges(&log).await.last(), Some(&(26, 30)));
     });
@@ -185,9 +181,8 @@ fn a_replica_stays_in_the_refilling_state_while_a_peer_may_have_its_missing_mess
 
 #[test]
 fn readiness_and_hand_over_checks_fail_at_once_on_a_stopping_replica_that_lacks_data() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let log = extend_with_missing_offsets(&open_replica(&sim).await.0, 0, 30).await;
+    simulate(1, async |sim| {
+        let log = extend_with_missing_offsets(&open_replica(sim).await.0, 0, 30).await;
         log.set_visible(30);
         log.set_repair_source(Some(Arc::new(FakePeer(|_| Some(SourceError::Behind)))));
         log.end_waits();
@@ -204,9 +199,8 @@ fn readiness_and_hand_over_checks_fail_at_once_on_a_stopping_replica_that_lacks_
 fn a_refill_that_a_deletion_overtakes_has_not_failed() {
     // The replica learns of the deletion before the peer does, after it, or never.
     for (delay_secs, start) in [(0, 20), (0, 30), (10, 20), (10, 30), (100, 0)] {
-        let sim = Sim::new(1);
-        sim.run(async {
-            let log = extend_with_missing_offsets(&open_replica(&sim).await.0, 0, 30).await;
+        simulate(1, async |sim| {
+            let log = extend_with_missing_offsets(&open_replica(sim).await.0, 0, 30).await;
             log.set_visible(30);
             // A backup keeps the deleted segments in place, as long as nothing is to be copied.
             let _backup = match start {
@@ -216,10 +210,10 @@ fn a_refill_that_a_deletion_overtakes_has_not_failed() {
             let peer = FakePeer(move |it| (it < start.max(20)).then_some(SourceError::Deleted));
             log.set_repair_source(Some(Arc::new(peer)));
             if delay_secs > 0 {
-                sleep_secs(&sim, delay_secs).await;
+                sleep_secs(sim, delay_secs).await;
             }
             log.set_start(start);
-            sleep_secs(&sim, 100).await;
+            sleep_secs(sim, 100).await;
             let is_marked = sim.disk().files().iter().any(|it| file_name(it).ends_with(".damaged"));
             let stats = log.stats();
             assert_eq!(stats.repair_errors > 0, start == 0, "start {start} after {delay_secs} s");
@@ -232,9 +226,8 @@ fn a_refill_that_a_deletion_overtakes_has_not_failed() {
 #[test]
 fn a_refill_does_not_wait_for_a_revocable_snapshot_and_revokes_it_only_to_replace_a_file() {
     for (is_revocable, is_file_damaged) in [(false, false), (true, false), (true, true)] {
-        let sim = Sim::new(1);
-        sim.run(async {
-            let (log, _) = open_replica(&sim).await;
+        simulate(1, async |sim| {
+            let (log, _) = open_replica(sim).await;
             append_up_to(&log, 0, 30).await;
             log.close().await.unwrap();
             let intact = sim.disk().contents(log_file(8)).unwrap();
@@ -242,14 +235,14 @@ fn a_refill_does_not_wait_for_a_revocable_snapshot_and_revokes_it_only_to_replac
                 true => sim.disk().truncate(log_file(8), 1_000).unwrap(),
                 false => sim.disk().delete(log_file(8)).unwrap(),
             }
-            let (log, _) = open_replica(&sim).await;
+            let (log, _) = open_replica(sim).await;
             log.set_visible(30);
             let snapshot = log.snapshot().await.unwrap();
             if is_revocable {
                 snapshot.allow_revocation();
             }
             log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
-            sleep_secs(&sim, 5).await;
+            sleep_secs(sim, 5).await;
             let is_refilled = sim.disk().contents(log_file(8)).is_ok_and(|bytes| bytes == intact);
             assert_eq!(is_refilled, is_revocable);
             assert_eq!(snapshot.revocation_check()(), is_file_damaged);

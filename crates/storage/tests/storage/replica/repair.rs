@@ -35,11 +35,10 @@ impl RepairSource for InMemoryRepairSource {
 
 #[test]
 fn missing_files_and_the_active_segment_are_repaired_from_a_peer() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let model =
             append_batches_and_close(sim.platform(), small_segment_config(), &[300_000; 18]).await;
-        let before = segment_offsets(&sim);
+        let before = segment_offsets(sim);
         before[1..3].iter().for_each(|log| sim.disk().delete(log_file(*log)).unwrap());
         let log = open(sim.platform(), small_segment_config()).await;
         sim.disk().flip_bit(log_file(*before.last().unwrap()), 1_000, 0).unwrap();
@@ -49,14 +48,13 @@ fn missing_files_and_the_active_segment_are_repaired_from_a_peer() {
         sim.clock().sleep(Duration::from_secs(5)).await;
         log.set_repair_source(None);
         model.assert_matches(&log, &mut Rng::new(2)).await;
-        assert_eq!(segment_offsets(&sim), [&before[..], &[model.end_offset()]].concat());
+        assert_eq!(segment_offsets(sim), [&before[..], &[model.end_offset()]].concat());
     });
 }
 
 #[test]
 fn a_scrub_repairs_deleted_batches_of_a_retained_segment_without_counting_them() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let model =
             append_batches_and_close(sim.platform(), small_segment_config(), &[300_000; 6]).await;
         let log = open(sim.platform(), small_segment_config()).await;
@@ -72,8 +70,7 @@ fn a_scrub_repairs_deleted_batches_of_a_retained_segment_without_counting_them()
 #[test]
 fn a_damaged_or_possibly_diverged_repair_source_is_not_used() {
     for case in ["sound", "other next batch", "recorded fork", "too late", "damaged"] {
-        let sim = Sim::new(1);
-        sim.run(async {
+        simulate(1, async |sim| {
             let model =
                 append_batches_and_close(sim.platform(), small_segment_config(), &[300_000; 6])
                     .await;

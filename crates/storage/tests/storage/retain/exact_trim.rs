@@ -166,16 +166,15 @@ fn during_a_snapshot_the_start_is_stored_and_the_segments_are_deleted_afterwards
 
 #[test]
 fn segments_whose_deletion_has_failed_are_deleted_once_the_disk_works() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let (log, _) = log_with_batches(&sim, 20, Ack::Durable).await;
+    simulate(1, async |sim| {
+        let (log, _) = log_with_batches(sim, 20, Ack::Durable).await;
         sim.clock().sleep(Duration::from_secs(2)).await;
         // The first two writes store the start.
         let fault = Fault::fail(errno::EIO).of(IoOp::Write).on(MANIFEST_FILE).from_nth(3);
         sim.disk().inject(fault.times(3));
         assert_eq!(log.delete_before(58).await.unwrap().segments, 0);
         sim.clock().sleep(Duration::from_secs(5)).await;
-        assert_eq!(segment_offsets(&sim), [54]);
+        assert_eq!(segment_offsets(sim), [54]);
     });
 }
 
@@ -312,9 +311,8 @@ fn a_start_above_the_end_of_the_log_hides_no_later_message() {
 
 #[test]
 fn a_start_that_is_not_stored_survives_reopening_the_partition() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let (log, _) = log_with_batches(&sim, 2, Ack::Durable).await;
+    simulate(1, async |sim| {
+        let (log, _) = log_with_batches(sim, 2, Ack::Durable).await;
         log.set_start(4);
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
         append(&log, &batch(2, &[10]), Ack::Appended);

@@ -7,8 +7,7 @@ use crate::common::*;
 
 #[test]
 fn retention_deletes_nothing_between_the_plan_and_the_truncation() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let log = open(sim.platform(), small_segment_config()).await;
         append_batches(&log, 0..6, &[200_000; 3], Ack::Durable).await;
         let plan = log.plan_new_end(NewEnd::Truncate(2)).await.unwrap().unwrap();
@@ -57,8 +56,7 @@ fn a_segment_whose_removal_was_not_synced_does_not_return() {
 
 #[test]
 fn a_log_whose_consumer_offsets_are_unknown_keeps_its_end() {
-    let sim = Sim::new(3);
-    sim.run(async {
+    simulate(3, async |sim| {
         let log = open(sim.platform(), small_segment_config()).await;
         append_and_flush(&log, &batch(0, &[10; 3]), Ack::Durable).await;
         log.store_offset(consumer(1), 2, Ack::Durable).await.unwrap();

@@ -16,15 +16,14 @@ async fn run_retention_passes(sim: &Sim, log: &Log) {
 
 #[test]
 fn an_idle_log_expires_completely_and_keeps_its_next_offset() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let log = log_with_messages(&sim, 5).await;
+    simulate(1, async |sim| {
+        let log = log_with_messages(sim, 5).await;
         set_policy_with(&log, |policy| policy.roll_by_age = true);
-        run_retention_passes(&sim, &log).await;
-        assert_eq!(segment_offsets(&sim), [0]);
+        run_retention_passes(sim, &log).await;
+        assert_eq!(segment_offsets(sim), [0]);
         sim.clock().sleep(HOUR).await;
         log.retain(ONE_HOUR_EXPIRY).await.unwrap();
-        assert_eq!(segment_offsets(&sim), [5]);
+        assert_eq!(segment_offsets(sim), [5]);
         assert_eq!(poll(&log, From::First, 9, 1).await.unwrap().message_count, 0);
         log.close().await.unwrap();
         let log = open(sim.platform(), small_segment_config()).await;
@@ -35,45 +34,42 @@ fn an_idle_log_expires_completely_and_keeps_its_next_offset() {
 #[test]
 fn the_size_limit_applies_without_a_retention_pass_and_keeps_the_newest_sealed_segment() {
     for (limit_mib, kept) in [(0, 2), (4, 4)] {
-        let sim = Sim::new(2);
-        sim.run(async {
+        simulate(2, async |sim| {
             let log = open(sim.platform(), small_segment_config()).await;
             set_policy_with(&log, |policy| policy.sealed_bytes = Some(limit_mib << 20));
             for tag in 0..200 {
                 append_and_flush(&log, &batch(tag, &[100_000]), Ack::Appended).await;
-                assert!(segment_offsets(&sim).len() <= kept + 1, "{:?}", segment_offsets(&sim));
+                assert!(segment_offsets(sim).len() <= kept + 1, "{:?}", segment_offsets(sim));
             }
             log.close().await.unwrap();
-            assert_eq!(segment_offsets(&sim).len(), kept);
+            assert_eq!(segment_offsets(sim).len(), kept);
         });
     }
 }
 
 #[test]
 fn a_lagging_consumer_blocks_retention_until_the_policy_ignores_consumer_offsets() {
-    let sim = Sim::new(3);
-    sim.run(async {
-        let log = log_with_messages(&sim, 5).await;
+    simulate(3, async |sim| {
+        let log = log_with_messages(sim, 5).await;
         log.store_offset(consumer(8), 4, Ack::Durable).await.unwrap();
         log.store_offset(consumer(9), 1, Ack::Durable).await.unwrap();
         set_policy_with(&log, |policy| policy.roll_by_age = true);
         sim.clock().sleep(HOUR).await;
-        run_retention_passes(&sim, &log).await;
+        run_retention_passes(sim, &log).await;
         let hold = log.stats().retention_hold.unwrap();
         assert_eq!(hold.consumer, consumer(9));
         assert_eq!(hold.offset, Some(1));
         assert_eq!(hold.bytes, log.stats().bytes);
         set_policy_with(&log, |policy| policy.ignore_consumers = true);
-        run_retention_passes(&sim, &log).await;
-        assert_eq!((segment_offsets(&sim), log.stats().retention_hold), (vec![5], None));
+        run_retention_passes(sim, &log).await;
+        assert_eq!((segment_offsets(sim), log.stats().retention_hold), (vec![5], None));
     });
 }
 
 #[test]
 fn the_durable_offsets_policy_writes_consumer_offsets_before_acknowledging_them() {
-    let sim = Sim::new(4);
-    sim.run(async {
-        let log = log_with_messages(&sim, 5).await;
+    simulate(4, async |sim| {
+        let log = log_with_messages(sim, 5).await;
         set_policy_with(&log, |policy| policy.durable_offsets = true);
         log.store_offset(consumer(1), 3, Ack::Appended).await.unwrap();
         assert!(sim.disk().exists(partition_file("consumer_offsets")));
@@ -83,9 +79,8 @@ fn the_durable_offsets_policy_writes_consumer_offsets_before_acknowledging_them(
 #[test]
 fn a_clock_jump_affects_only_the_partition_written_during_it() {
     const YEAR_US: i64 = 365 * 86_400_000_000;
-    let sim = Sim::new(5);
-    sim.run(async {
-        let shared = default_shared(&sim);
+    simulate(5, async |sim| {
+        let shared = default_shared(sim);
         let stamp = async |place| {
             let log = open_at(&shared, place, small_segment_config()).await;
             let appended = append_and_flush(&log, &batch(1, &[1]), Ack::Durable).await;

@@ -31,10 +31,9 @@ async fn expire(log: &Log, expiry: Duration) -> usize {
 
 #[test]
 fn segments_created_since_opening_expire_by_age() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let (log, mut model) = filled_log(&sim, 100).await;
-        let segments = segment_offsets(&sim);
+    simulate(1, async |sim| {
+        let (log, mut model) = filled_log(sim, 100).await;
+        let segments = segment_offsets(sim);
         assert_eq!(segments.len(), 6);
         // The age limit can be tested to the microsecond: segments sealed since the log was opened
         // need no disk read, so no simulated time passes during a retention pass.
@@ -48,13 +47,13 @@ fn segments_created_since_opening_expire_by_age() {
         // The age limit can change between passes.
         assert_eq!(expire(&log, HOUR).await, 0);
         assert_eq!(expire(&log, Duration::from_secs(50)).await, 4);
-        assert_eq!(segment_offsets(&sim), segments[5..], "the active one stays");
+        assert_eq!(segment_offsets(sim), segments[5..], "the active one stays");
         // Segments that are created later expire too.
         model.fill(&log, 40).await;
         assert_eq!(expire(&log, Duration::from_secs(50)).await, 0);
         sim.clock().sleep(Duration::from_secs(51)).await;
         assert_eq!(expire(&log, Duration::from_secs(50)).await, 2);
-        assert_eq!(segment_offsets(&sim).len(), 1);
+        assert_eq!(segment_offsets(sim).len(), 1);
     });
 }
 
@@ -87,16 +86,15 @@ fn the_active_segment_is_deleted_only_after_it_is_sealed() {
 fn a_retention_pass_deletes_at_most_sixteen_segments() {
     let by_size = Retention { sealed_bytes: Some(3 << 20), ..Retention::default() };
     for (rule, left) in [(age_based_retention(HOUR), 0), (by_size, 2)] {
-        let sim = Sim::new(9);
-        sim.run(async {
+        simulate(9, async |sim| {
             let log = open(sim.platform(), small_segment_config()).await;
             append_batches(&log, 0..41, &[1 << 20], Ack::Durable).await;
             sim.clock().sleep(HOUR).await;
-            assert_eq!(segment_offsets(&sim).len(), 41, "each batch has a segment");
+            assert_eq!(segment_offsets(sim).len(), 41, "each batch has a segment");
             for dropped in [16, 16, 8 - left, 0] {
                 assert_eq!(log.retain(rule).await.unwrap().segments, dropped, "{rule:?}");
             }
-            assert_eq!(segment_offsets(&sim).len(), 1 + left);
+            assert_eq!(segment_offsets(sim).len(), 1 + left);
             log.close().await.unwrap();
         });
     }
@@ -106,8 +104,7 @@ fn a_retention_pass_deletes_at_most_sixteen_segments() {
 /// timestamps determine a message's age.
 #[test]
 fn producer_timestamps_do_not_affect_retention() {
-    let sim = Sim::new(3);
-    sim.run(async {
+    simulate(3, async |sim| {
         let log = open(sim.platform(), small_segment_config()).await;
         let now = sim.clock().now_us();
         let claims = [now + 10 * 365 * 86_400_000_000, now / 1_000_000, now / 1_000, 0, u64::MAX];
@@ -117,7 +114,7 @@ fn producer_timestamps_do_not_affect_retention() {
             let bytes = batch_of(Message::new(&payload).id(1).origin_timestamp(claim));
             append_and_flush(&log, &bytes, Ack::Durable).await;
         }
-        let sealed = segment_offsets(&sim).len() - 1;
+        let sealed = segment_offsets(sim).len() - 1;
         assert!(sealed >= 4);
         sim.clock().sleep(HOUR - Duration::from_secs(60)).await;
         assert_eq!(expire(&log, HOUR).await, 0, "a minute is left");
@@ -260,14 +257,13 @@ fn preallocation_is_bounded_by_the_segment_size() {
         [(false, false), (false, true), (true, false), (true, true)]
     {
         let config = LogConfig { enforce_fsync, preallocate_segments, ..small_segment_config() };
-        let sim = Sim::new(7);
-        sim.run(async {
+        simulate(7, async |sim| {
             let log = open(sim.platform(), config.clone()).await;
             let mut rng = Rng::new(7);
             for _ in 0..120 {
                 append_and_flush(&log, &random_batch(&mut rng, MAX_PAYLOAD_BYTES), Ack::Written)
                     .await;
-                let firsts = segment_offsets(&sim);
+                let firsts = segment_offsets(sim);
                 let (active, sealed) = firsts.split_last().unwrap();
                 let len = sim.disk().contents(log_file(*active)).unwrap().len() as u64;
                 let most = config.segment_bytes + align_up(MAX_PAYLOAD_BYTES + 8 * 48 + 256);
@@ -279,7 +275,7 @@ fn preallocation_is_bounded_by_the_segment_size() {
                     assert_eq!(rest, 0, "a sealed file holds its batches and nothing else");
                 }
             }
-            assert!(segment_offsets(&sim).len() > 5);
+            assert!(segment_offsets(sim).len() > 5);
             log.close().await.unwrap();
         });
     }
@@ -289,9 +285,8 @@ fn preallocation_is_bounded_by_the_segment_size() {
 /// Asserts that a new partition uses disk space only for its manifest, and that a small append adds
 /// only the first preallocation step.
 fn check_disk_usage_of_idle_partitions() {
-    let sim = Sim::new(8);
-    sim.run(async {
-        let all = open_partitions(&default_shared(&sim), 1_000, &LogConfig::default()).await;
+    simulate(8, async |sim| {
+        let all = open_partitions(&default_shared(sim), 1_000, &LogConfig::default()).await;
         let used = sim.disk().used();
         assert!(used <= 1_000 * 8_192, "{used} bytes for a thousand manifests");
         for log in &all {
@@ -308,10 +303,9 @@ fn check_disk_usage_of_idle_partitions() {
 
 #[test]
 fn retention_deletes_old_or_excess_segments_only_after_they_are_consumed() {
-    let sim = Sim::new(12);
-    sim.run(async {
-        let (log, _) = filled_log(&sim, 100).await;
-        let segments = segment_offsets(&sim);
+    simulate(12, async |sim| {
+        let (log, _) = filled_log(sim, 100).await;
+        let segments = segment_offsets(sim);
         assert!(segments.len() >= 5, "{segments:?}");
         let by_size = Retention { sealed_bytes: Some(3 << 20), ..Retention::default() };
         log.store_offset(consumer(1), segments[1] - 2, Ack::Durable).await.unwrap();
@@ -319,7 +313,7 @@ fn retention_deletes_old_or_excess_segments_only_after_they_are_consumed() {
         assert_eq!(log.delete_segments(9).await.unwrap().segments, 0);
         log.store_offset(consumer(1), segments[1] - 1, Ack::Durable).await.unwrap();
         assert_eq!(log.delete_segments(1).await.unwrap().segments, 1);
-        assert_eq!(segment_offsets(&sim), segments[1..]);
+        assert_eq!(segment_offsets(sim), segments[1..]);
         log.store_offset(consumer(1), 99, Ack::Durable).await.unwrap();
         let trimmed = log.retain(by_size).await.unwrap();
         let left: u64 = log.sealed_segments().await.iter().filter_map(|s| s.bytes).sum();
@@ -331,7 +325,7 @@ fn retention_deletes_old_or_excess_segments_only_after_they_are_consumed() {
         assert_eq!(log.retain(by_age).await.unwrap().segments, 0);
         sim.clock().sleep(Duration::from_secs(11)).await;
         assert!(log.retain(by_age).await.unwrap().segments > 0);
-        assert_eq!(segment_offsets(&sim).len(), 1, "the active one always stays");
+        assert_eq!(segment_offsets(sim).len(), 1, "the active one always stays");
         assert_eq!(log.retain(Retention::default()).await.unwrap().segments, 0);
         assert_eq!(append_one(&log, 1, 10).await, 100);
         log.close().await.unwrap();
@@ -349,10 +343,9 @@ async fn reopened_log_with_three_sealed_segments(sim: &Sim) -> (Log, LogModel) {
 #[test]
 fn a_segment_whose_end_is_lost_expires_with_the_next_readable_batch_while_appends_continue() {
     for (damaged, kept_bytes) in [(0..1, None), (0..2, Some(0)), (2..3, Some(100_000))] {
-        let sim = Sim::new(12);
-        sim.run(async {
-            let (log, mut model) = reopened_log_with_three_sealed_segments(&sim).await;
-            for segment in &segment_offsets(&sim)[damaged.clone()] {
+        simulate(12, async |sim| {
+            let (log, mut model) = reopened_log_with_three_sealed_segments(sim).await;
+            for segment in &segment_offsets(sim)[damaged.clone()] {
                 match kept_bytes {
                     Some(bytes) => sim.disk().truncate(log_file(*segment), bytes).unwrap(),
                     None => sim.disk().delete(log_file(*segment)).unwrap(),
@@ -370,12 +363,11 @@ fn a_segment_whose_end_is_lost_expires_with_the_next_readable_batch_while_append
 
 #[test]
 fn retention_reports_a_fault_while_the_age_of_the_oldest_segment_is_unknown() {
-    let sim = Sim::new(13);
-    sim.run(async {
-        let (log, mut model) = reopened_log_with_three_sealed_segments(&sim).await;
+    simulate(13, async |sim| {
+        let (log, mut model) = reopened_log_with_three_sealed_segments(sim).await;
         sim.clock().sleep(2 * HOUR).await;
         model.fill(&log, 1).await;
-        fail_all(&sim, errno::EIO, IoOp::Read, ".log");
+        fail_all(sim, errno::EIO, IoOp::Read, ".log");
         let deleted = expire(&log, HOUR).await;
         assert_eq!((deleted, log.retention_wait()), (0, Some(RetentionWait::Fault)));
         sim.disk().lift_all();

@@ -21,8 +21,7 @@ async fn reported_sizes(log: &Log) -> Sizes {
 
 #[test]
 fn segment_byte_and_message_counts_are_correct_after_appends_rolls_trims_and_reopens() {
-    let sim = Sim::new(1);
-    sim.run(async {
+    simulate(1, async |sim| {
         let log = open(sim.platform(), small_segment_config()).await;
         let mut model = LogModel::default();
         assert_eq!(reported_sizes(&log).await, (1, 0, 0, None));
@@ -30,21 +29,21 @@ fn segment_byte_and_message_counts_are_correct_after_appends_rolls_trims_and_reo
             model.append(&log, batch(model.end_offset(), &[30_000, 30_000]), Ack::Appended).await;
             // Ignore the segment count: it may be off by one while a roll is in progress.
             let (_, bytes, messages, last) = reported_sizes(&log).await;
-            let (_, want_bytes, want_messages, want_last) = expected_sizes(&sim, &model, 0);
+            let (_, want_bytes, want_messages, want_last) = expected_sizes(sim, &model, 0);
             assert_eq!((bytes, messages, last), (want_bytes, want_messages, want_last));
         }
         log.flush(Ack::Durable).await.unwrap();
-        assert_eq!(reported_sizes(&log).await, expected_sizes(&sim, &model, 0));
+        assert_eq!(reported_sizes(&log).await, expected_sizes(sim, &model, 0));
         log.close().await.unwrap();
 
         let log = open(sim.platform(), small_segment_config()).await;
-        assert_eq!(reported_sizes(&log).await, expected_sizes(&sim, &model, 0));
-        let segments = segment_offsets(&sim);
+        assert_eq!(reported_sizes(&log).await, expected_sizes(sim, &model, 0));
+        let segments = segment_offsets(sim);
         assert_eq!(segments.len(), 3);
         let trimmed = log.trim(segments[1]).await.unwrap();
         let first = model.batches.iter().position(|(_, a)| a.base_offset == trimmed.start);
-        assert_eq!(reported_sizes(&log).await, expected_sizes(&sim, &model, first.unwrap()));
-        assert_eq!(segment_offsets(&sim), segments[1..]);
+        assert_eq!(reported_sizes(&log).await, expected_sizes(sim, &model, first.unwrap()));
+        assert_eq!(segment_offsets(sim), segments[1..]);
         log.close().await.unwrap();
     });
 }
@@ -52,8 +51,7 @@ fn segment_byte_and_message_counts_are_correct_after_appends_rolls_trims_and_reo
 /// With `enforce_fsync`, polls see only durable messages, and only those are counted.
 #[test]
 fn messages_that_polls_cannot_see_yet_are_not_counted() {
-    let sim = Sim::new(2);
-    sim.run(async {
+    simulate(2, async |sim| {
         let config = corelog_storage::LogConfig { enforce_fsync: true, ..small_segment_config() };
         let log = open(sim.platform(), config).await;
         let bytes = batch(0, &[100, 100]);
@@ -72,8 +70,7 @@ fn messages_that_polls_cannot_see_yet_are_not_counted() {
 
 #[test]
 fn the_first_size_after_opening_reads_only_the_headers_before_a_trimmed_start() {
-    let sim = Sim::new(3);
-    sim.run(async {
+    simulate(3, async |sim| {
         let config = small_segment_config();
         let model = append_batches_and_close(sim.platform(), config.clone(), &[300_000; 18]).await;
         let batch_bytes = model.batches[0].0.len() as u64;

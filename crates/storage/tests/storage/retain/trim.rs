@@ -91,9 +91,8 @@ fn a_fully_trimmed_log_keeps_its_offsets_after_a_power_cut() {
 
 #[test]
 fn the_new_start_offset_is_durable_before_any_file_is_deleted() {
-    let sim = Sim::new(3);
-    sim.run(async {
-        let (log, _) = filled_log(&sim, 40).await;
+    simulate(3, async |sim| {
+        let (log, _) = filled_log(sim, 40).await;
         sim.clock().sleep(Duration::from_secs(3)).await;
         sim.disk().clear_trace();
         log.trim(u64::MAX).await.unwrap();
@@ -150,18 +149,17 @@ fn a_crash_at_any_step_of_a_trim_leaves_the_old_or_the_new_start() {
 #[test]
 fn a_trim_that_cannot_store_the_manifest_deletes_nothing() {
     for (code, op) in [(errno::ENOSPC, IoOp::Write), (errno::EIO, IoOp::Write), (24, IoOp::Open)] {
-        let sim = Sim::new(4);
-        sim.run(async {
-            let (log, mut model) = filled_log(&sim, 40).await;
-            let before = segment_offsets(&sim);
+        simulate(4, async |sim| {
+            let (log, mut model) = filled_log(sim, 40).await;
+            let before = segment_offsets(sim);
             let removals = sim.disk().count(IoOp::Remove);
-            let fault = fail_all(&sim, code, op, "manifest");
+            let fault = fail_all(sim, code, op, "manifest");
             let error = log.trim(u64::MAX).await.unwrap_err();
             assert!(
                 matches!(&error, TrimError::Manifest(e) if e.source.raw_os_error() == Some(code))
             );
             assert!(error.to_string().contains("manifest"), "{error}");
-            assert_eq!(segment_offsets(&sim), before);
+            assert_eq!(segment_offsets(sim), before);
             assert_eq!(sim.disk().count(IoOp::Remove), removals);
             assert_eq!(log.watermarks().start(), 0);
             model.fill(&log, 5).await;
@@ -202,8 +200,7 @@ fn the_start_offset_recovered_after_a_failed_trim_survives_a_power_cut() {
 #[test]
 fn a_close_rolls_back_a_failed_trim() {
     for (op, nth) in [(IoOp::Close, 1), (IoOp::Open, 2), (IoOp::Write, 2), (IoOp::Close, 2)] {
-        let sim = Sim::new(nth);
-        sim.run(async {
+        simulate(nth, async |sim| {
             let model =
                 append_batches_and_close(sim.platform(), small_segment_config(), &[1_100_000, 100])
                     .await;
@@ -297,16 +294,15 @@ fn a_failed_directory_sync_poisons_the_log_but_keeps_the_new_start() {
 
 #[test]
 fn a_close_waits_until_a_trim_has_deleted_its_files() {
-    let sim = Sim::new(7);
-    sim.run(async {
-        let (log, _) = filled_log(&sim, 40).await;
+    simulate(7, async |sim| {
+        let (log, _) = filled_log(sim, 40).await;
         let stall = sim.disk().inject(Fault::stall().of(IoOp::Remove).on(".log"));
         let trim = log.trim(u64::MAX);
         // A close that overtook the trim would refuse it.
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert_eq!(sim.disk().hits(stall), 1);
         let closing = log.clone();
-        let closed = spawn_task(&sim, async move { closing.close().await.unwrap() });
+        let closed = spawn_task(sim, async move { closing.close().await.unwrap() });
         sim.clock().sleep(Duration::from_secs(5)).await;
         assert!(closed.take().is_none(), "the trim could remove a reopened log's file");
         assert!(matches!(log.close().await, Err(CloseError::Closed)));
@@ -373,8 +369,7 @@ fn polls_during_a_trim_begin_at_the_requested_offset_or_at_the_new_log_start() {
 #[test]
 fn trims_concurrent_with_rolls_leave_no_orphaned_files() {
     for seed in 0..20 {
-        let sim = Sim::new(200 + seed);
-        sim.run(async {
+        simulate(200 + seed, async |sim| {
             let log = open(sim.platform(), small_segment_config()).await;
             let mut rng = Rng::new(seed);
             for tag in 0..80 {
@@ -386,9 +381,9 @@ fn trims_concurrent_with_rolls_leave_no_orphaned_files() {
             }
             log.flush(Ack::Durable).await.unwrap();
             log.trim(u64::MAX).await.unwrap();
-            let active = *segment_offsets(&sim).last().unwrap();
+            let active = *segment_offsets(sim).last().unwrap();
             log.close().await.unwrap();
-            assert_segment_files(&sim, &[active]);
+            assert_segment_files(sim, &[active]);
         });
     }
 }
@@ -456,21 +451,20 @@ fn sealed_segments_report_their_size_and_last_timestamp() {
 #[test]
 fn a_pending_index_is_not_written_after_its_segment_is_trimmed() {
     for seed in 0..16 {
-        let sim = Sim::new(300 + seed);
-        sim.run(async {
-            let (log, mut model) = filled_log(&sim, 10).await;
+        simulate(300 + seed, async |sim| {
+            let (log, mut model) = filled_log(sim, 10).await;
             let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on("manifest"));
             sim.clock().sleep(Duration::from_secs(2)).await;
             assert_eq!(sim.disk().hits(stall), 1, "a manifest write is in flight");
             model.fill(&log, 20).await;
-            assert_eq!(segment_offsets(&sim).len(), 2);
+            assert_eq!(segment_offsets(sim).len(), 2);
             let trim = log.trim(u64::MAX);
             sim.clock().sleep(Duration::from_secs(1)).await;
             sim.disk().lift(stall);
             assert_eq!(trim.await.unwrap().segments, 1);
             log.close().await.unwrap();
-            assert_segment_files(&sim, &segment_offsets(&sim)[..]);
-            assert_eq!(segment_offsets(&sim).len(), 1);
+            assert_segment_files(sim, &segment_offsets(sim)[..]);
+            assert_eq!(segment_offsets(sim).len(), 1);
         });
     }
 }
@@ -478,9 +472,8 @@ fn a_pending_index_is_not_written_after_its_segment_is_trimmed() {
 /// A replica's start can be inside a segment, because other nodes have other boundaries.
 #[test]
 fn recovery_keeps_the_segment_of_the_start_although_its_retained_batches_are_unreadable() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let (log, _) = filled_log(&sim, 40).await;
+    simulate(1, async |sim| {
+        let (log, _) = filled_log(sim, 40).await;
         let [trimmed, retained] = [0, 18].map(|it| sim.disk().contents(log_file(it)).unwrap());
         log.trim(18).await.unwrap();
         log.close().await.unwrap();
@@ -491,7 +484,7 @@ fn recovery_keeps_the_segment_of_the_start_although_its_retained_batches_are_unr
         sim.disk().inject(fault.over(trimmed.len() as u64..u64::MAX).for_ever());
         open(sim.platform(), small_segment_config()).await.close().await.unwrap();
         sim.disk().lift_all();
-        assert_eq!(segment_offsets(&sim), [0, 36]);
+        assert_eq!(segment_offsets(sim), [0, 36]);
         assert_visible_offsets(&open(sim.platform(), small_segment_config()).await, 18..40).await;
     });
 }

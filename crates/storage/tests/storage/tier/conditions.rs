@@ -259,8 +259,7 @@ fn every_operation_proceeds_waits_or_fails_as_specified_for_each_partition_condi
 #[test]
 fn an_outdated_directory_does_not_reuse_offsets_that_the_bucket_holds() {
     for (segments, has_manifest) in [(0, true), (1, true), (1, false)] {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             let (node, mut model) = world.start_with_evicted_segments(segments).await;
             let older = world.snapshot_disk();
             world.append_segment(&node, &mut model, 5, 1_000).await;
@@ -283,8 +282,7 @@ fn an_outdated_directory_does_not_reuse_offsets_that_the_bucket_holds() {
 
 #[test]
 fn with_a_hung_store_an_append_and_close_wait_5_s_only_in_the_first_log_a_shard_opens() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let node = world.start_with_evicted_segments(1).await.0;
         node.log.close().await.unwrap();
         world.start_store_outage(Duration::from_secs(600));
@@ -302,8 +300,7 @@ fn with_a_hung_store_an_append_and_close_wait_5_s_only_in_the_first_log_a_shard_
 
 #[test]
 fn a_poll_of_a_poisoned_partition_does_not_wait_for_the_bucket_manifest() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         world.create_closed_log_with_evicted_segments(1).await;
         world.delete_local_file("tier-manifest");
         let log = world.open_node_without_claiming_bucket().await.log;
@@ -318,8 +315,7 @@ fn a_poll_of_a_poisoned_partition_does_not_wait_for_the_bucket_manifest() {
 
 #[test]
 fn a_timestamp_lookup_in_a_damaged_segment_waits_for_reconciliation_with_the_bucket() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         world.create_damaged_log().await;
         let node = world.open_node_without_claiming_bucket().await;
         let before = poll_one(&node.log, From::Offset(20)).await;
@@ -340,8 +336,7 @@ fn a_timestamp_lookup_in_a_damaged_segment_waits_for_reconciliation_with_the_buc
 
 #[test]
 fn a_close_aborts_scrubs_and_loss_queries_that_wait_for_an_unresponsive_store() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let log = world.start_with_evicted_segments(3).await.0.log;
         world.start_store_outage(Duration::from_secs(600));
         let searches =
@@ -384,10 +379,9 @@ fn an_outdated_directory_is_detected_after_a_store_outage_ends() {
 #[test]
 fn a_fenced_directory_does_not_reuse_offsets_that_the_bucket_holds() {
     for (has_outage, is_outdated) in [(false, true), (true, true), (true, false)] {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             match is_outdated {
-                true => create_directory_older_than_bucket(&world).await,
+                true => create_directory_older_than_bucket(world).await,
                 false => drop(world.create_closed_log_with_published_segments().await),
             }
             world.bucket_owner.update(|owner| Owner { sequence: owner.sequence - 1, ..owner });
@@ -406,9 +400,8 @@ fn a_fenced_directory_does_not_reuse_offsets_that_the_bucket_holds() {
 
 #[test]
 fn a_read_only_node_refuses_to_mark_offsets_as_lost_if_the_bucket_may_hold_them() {
-    let world = TestWorld::new();
-    world.sim.run(async {
-        create_directory_older_than_bucket(&world).await;
+    TestWorld::new().run(async |world| {
+        create_directory_older_than_bucket(world).await;
         let node = world.open_node_without_claiming_bucket().await;
         node.ownership.set_read_only();
         world.sim.disk().overwrite(log_file(0), 260, b"damage").unwrap();
@@ -419,8 +412,7 @@ fn a_read_only_node_refuses_to_mark_offsets_as_lost_if_the_bucket_may_hold_them(
 
 #[test]
 fn a_poll_of_a_missing_file_during_an_outage_reports_the_outage() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let log = world.start_with_published_segments().await.0.log;
         world.start_store_outage(Duration::ZERO);
         world.sim.disk().delete(log_file(0)).unwrap();
@@ -435,8 +427,7 @@ fn retention_deletes_segments_only_in_partition_states_that_allow_retention() {
         if let Condition::Refilling | Condition::FilesRemoved = condition {
             continue;
         }
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             world.create_damaged_log().await;
             let log = world.start_node_in_condition(condition).await.0.log;
             set_policy_with(&log, |policy| policy.ignore_consumers = true);
@@ -450,8 +441,7 @@ fn retention_deletes_segments_only_in_partition_states_that_allow_retention() {
 #[test]
 fn retention_during_an_outage_waits_only_if_consumer_offsets_must_be_restored() {
     for (has_consumer, is_damaged) in [(false, false), (true, false), (true, true)] {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             let log = world.start_with_evicted_segments(3).await.0.log;
             if has_consumer {
                 log.store_offset(consumer(1), 15, Ack::Durable).await.unwrap();
@@ -493,8 +483,7 @@ fn retention_during_an_outage_waits_only_if_consumer_offsets_must_be_restored() 
 
 #[test]
 fn unreadable_consumer_offsets_that_prove_damaged_are_restored_from_the_bucket() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let log = world.start_with_evicted_segments(3).await.0.log;
         log.store_offset(consumer(1), 15, Ack::Durable).await.unwrap();
         world.sleep_secs(70).await;
@@ -524,8 +513,7 @@ fn a_retention_pass_names_the_reason_for_which_a_condition_makes_it_wait() {
         (Condition::JournalLost, Some(RetentionWait::Fault)),
         (Condition::DirectoryLost, Some(RetentionWait::Fault)),
     ] {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             world.create_damaged_log().await;
             let (node, _) = world.start_node_in_condition(condition).await;
             let _ = node.log.retain(Retention { expiry: None, sealed_bytes: Some(1 << 30) }).await;

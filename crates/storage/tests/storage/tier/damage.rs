@@ -25,8 +25,7 @@ pub(super) async fn offset_ranges_reported_corrupt(node: &TestNode) -> Vec<(u64,
 
 #[test]
 fn a_corrupted_download_is_retried_once() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, model) = world.start_with_evicted_segments(1).await;
         world.inject_store_fault(StoreOp::GetRange, StoreFault::Flip, 1);
         node.assert_serves(&model).await;
@@ -46,14 +45,13 @@ fn object_damage_is_reported_with_a_resume_offset_even_without_verify_reads() {
         (Vec::clear, (10, 20)),
     ];
     for (damage, expected) in rows {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             let (node, model) = world.start_with_segments(3, 5, 40_000).await;
             node.log.close().await.unwrap();
             let config = LogConfig { verify_reads: false, ..LogConfig::default() };
             let log = open_at(&node.shared, default_location(), config).await;
             let node = TestNode { log, ..node };
-            modify_object(&world, &world.object_key(1, FileKind::Log), damage);
+            modify_object(world, &world.object_key(1, FileKind::Log), damage);
             assert_eq!(offset_ranges_reported_corrupt(&node).await, [expected]);
             let time = model.batches[expected.0 as usize / 2].1.base_timestamp;
             let by_time = poll(&node.log, From::Timestamp(time), 1, 1).await;
@@ -68,8 +66,7 @@ fn object_damage_is_reported_with_a_resume_offset_even_without_verify_reads() {
 #[test]
 fn a_damaged_header_between_index_entries_loses_only_one_batch() {
     for loses_manifests in [false, true] {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             // A batch has 4,352 bytes.
             let (node, model) = world.start_with_segments(2, 100, 2_000).await;
             node.log.close().await.unwrap();
@@ -88,14 +85,13 @@ fn a_damaged_header_between_index_entries_loses_only_one_batch() {
 fn a_lookup_by_time_reports_damage_that_a_rebuilt_manifest_has_no_timestamp_for() {
     // The last batch of an object is damaged, or the whole object is missing.
     for (segment, is_missing) in [(1, false), (1, true), (2, false), (2, true)] {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             let (node, model) = world.start_with_evicted_segments(3).await;
             node.log.close().await.unwrap();
             let key = world.object_key(segment, FileKind::Log);
             match is_missing {
                 true => world.remove_object(&key),
-                false => modify_object(&world, &key, |log| *log.last_mut().unwrap() ^= 1),
+                false => modify_object(world, &key, |log| *log.last_mut().unwrap() ^= 1),
             }
             world.lose_bucket_manifest_and_copy();
             let node = world.start_node_and_wait(20).await;
@@ -112,8 +108,7 @@ fn a_lookup_by_time_reports_damage_that_a_rebuilt_manifest_has_no_timestamp_for(
 
 #[test]
 fn a_missing_object_is_reported_as_corrupt_until_it_is_restored() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, model) = world.start_with_evicted_segments(3).await;
         let key = world.object_key(1, FileKind::Log);
         let object = world.store.with(|objects| objects.remove(&key)).unwrap();
@@ -126,13 +121,12 @@ fn a_missing_object_is_reported_as_corrupt_until_it_is_restored() {
 
 #[test]
 fn a_missing_or_damaged_index_is_rebuilt() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, mut model) = world.start_with_segments(1, 30, 100_000).await;
         world.append_segment(&node, &mut model, 30, 100_000).await;
         let [missing, damaged] = [0, 1].map(|segment| world.object_key(segment, FileKind::Index));
         world.store.with(|objects| objects.remove(&missing));
-        modify_object(&world, &damaged, |index| index[40] ^= 1);
+        modify_object(world, &damaged, |index| index[40] ^= 1);
         node.assert_serves(&model).await;
         assert!(node.tier_stats().fetched_bytes > 20_000_000, "each log was read twice");
     });
@@ -140,8 +134,7 @@ fn a_missing_or_damaged_index_is_rebuilt() {
 
 #[test]
 fn a_damaged_local_segment_is_uploaded_unchanged_and_flagged() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let node = world.open_node_without_claiming_bucket().await;
         world.append_segments(&node, 1, 5, 1_000).await;
         world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
@@ -159,14 +152,13 @@ fn a_damaged_local_segment_is_uploaded_unchanged_and_flagged() {
 #[test]
 fn a_lost_or_damaged_bucket_manifest_is_replaced_from_the_local_copy() {
     for is_missing in [true, false] {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             let (node, model) = world.start_with_evicted_segments(2).await;
             let before = world.bucket_manifest();
             node.log.close().await.unwrap();
             match is_missing {
                 true => drop(world.store.with(|objects| objects.remove(&manifest_key(3)))),
-                false => modify_object(&world, &manifest_key(3), |manifest| manifest[50] ^= 1),
+                false => modify_object(world, &manifest_key(3), |manifest| manifest[50] ^= 1),
             }
             let node = world.start_node_and_wait(20).await;
             assert_eq!(world.bucket_manifest().segments, before.segments);
@@ -206,8 +198,7 @@ fn a_damaged_copy_of_the_bucket_manifest_is_reported_and_fetched_again() {
 
 #[test]
 fn a_destroyed_local_manifest_does_not_drop_the_evicted_segments() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, mut model) = world.start_with_evicted_segments(2).await;
         model.append(&node.log, batch(1, &[10]), Ack::Durable).await;
         node.log.close().await.unwrap();
@@ -220,8 +211,7 @@ fn a_destroyed_local_manifest_does_not_drop_the_evicted_segments() {
 
 #[test]
 fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         world.create_closed_log_with_evicted_segments(2).await;
         world.sim.disk().files().iter().for_each(|file| world.sim.disk().delete(file).unwrap());
         let before = world.bucket_manifest();
@@ -300,8 +290,7 @@ fn a_gap_after_the_last_published_segment_does_not_stop_the_uploads() {
 
 #[test]
 fn deleting_segments_does_nothing_while_the_bucket_manifest_is_unavailable() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         world.create_closed_log_with_evicted_segments(3).await;
         world.delete_local_file(MANIFEST_COPY_FILE);
         world.start_store_outage(Duration::ZERO);

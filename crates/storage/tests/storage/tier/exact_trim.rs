@@ -29,8 +29,7 @@ async fn close_and_delete_files(world: &TestWorld, node: TestNode, names: &[&str
 
 #[test]
 fn a_restore_keeps_the_start_and_the_objects_below_it_are_deleted() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, _) = world.start_with_evicted_segments(3).await;
         assert_eq!(node.log.delete_before(13).await.unwrap().segments, 1);
         world.sleep_secs(10).await;
@@ -39,7 +38,7 @@ fn a_restore_keeps_the_start_and_the_objects_below_it_are_deleted() {
         node.log.delete_before(15).await.unwrap();
         world.sleep_secs(2).await;
         node.log.close().await.unwrap();
-        assert_visible_offsets(&restore(&world).await.log, 15..30).await;
+        assert_visible_offsets(&restore(world).await.log, 15..30).await;
     });
 }
 
@@ -70,12 +69,11 @@ fn a_start_above_the_end_of_the_bucket_hides_no_message_of_a_restored_node() {
 #[test]
 fn a_lost_start_comes_back_from_the_bucket_or_its_local_copy() {
     for lost in [&[MANIFEST_FILE][..], &[MANIFEST_FILE, MANIFEST_COPY_FILE]] {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             let (node, _) = world.start_with_evicted_segments(2).await;
             node.log.delete_before(13).await.unwrap();
             world.sleep_secs(2).await;
-            close_and_delete_files(&world, node, lost).await;
+            close_and_delete_files(world, node, lost).await;
             let node = world.start_node().await;
             if lost.contains(&MANIFEST_COPY_FILE) {
                 world.sleep_secs(2).await;
@@ -114,10 +112,9 @@ fn a_trim_after_the_loss_of_the_manifests_survives_a_restart_before_the_bucket_i
 
 #[test]
 fn hidden_objects_that_only_the_bucket_lists_are_deleted_once_it_is_read() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, _) = world.start_with_evicted_segments(3).await;
-        close_and_delete_files(&world, node, &[MANIFEST_COPY_FILE]).await;
+        close_and_delete_files(world, node, &[MANIFEST_COPY_FILE]).await;
         let node = world.start_node().await;
         world.start_store_outage(Duration::ZERO);
         assert_eq!(node.log.delete_before(23).await.unwrap().segments, 0);
@@ -142,9 +139,8 @@ async fn publish_start_and_keep_segments(world: &TestWorld, lost_files: &[&str])
 
 #[test]
 fn the_objects_below_a_start_that_comes_from_the_bucket_are_deleted() {
-    let world = TestWorld::new();
-    world.sim.run(async {
-        publish_start_and_keep_segments(&world, &[MANIFEST_FILE, MANIFEST_COPY_FILE]).await;
+    TestWorld::new().run(async |world| {
+        publish_start_and_keep_segments(world, &[MANIFEST_FILE, MANIFEST_COPY_FILE]).await;
         let node = world.start_node_and_wait(60).await;
         assert_eq!(world.object_count(), 2);
         assert_visible_offsets(&node.log, 23..30).await;
@@ -153,9 +149,8 @@ fn the_objects_below_a_start_that_comes_from_the_bucket_are_deleted() {
 
 #[test]
 fn hidden_objects_are_deleted_as_soon_as_deletion_is_allowed() {
-    let world = TestWorld::new();
-    world.sim.run(async {
-        publish_start_and_keep_segments(&world, &[]).await;
+    TestWorld::new().run(async |world| {
+        publish_start_and_keep_segments(world, &[]).await;
         let node = world.start_node().await;
         node.ownership.restrictions.set_policy_unverified();
         world.sleep_secs(60).await;
@@ -168,8 +163,7 @@ fn hidden_objects_are_deleted_as_soon_as_deletion_is_allowed() {
 
 #[test]
 fn a_node_that_has_lost_its_bucket_hides_nothing() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, _) = world.start_with_evicted_segments(2).await;
         node.ownership.restrictions.set_superseded();
         assert!(matches!(node.log.delete_before(13).await, Err(TrimError::NotCurrent)));

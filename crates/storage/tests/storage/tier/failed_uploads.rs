@@ -54,8 +54,7 @@ fn retries_of_a_refused_segment_add_no_objects() {
 #[test]
 fn retries_of_a_refused_replacement_add_no_objects() {
     for refused in [".index", "manifest"] {
-        let world = TestWorld::without_eviction();
-        world.sim.run(async {
+        TestWorld::without_eviction().run(async |world| {
             world.create_closed_log_with_published_segments().await;
             world.remove_object(&world.object_key(1, FileKind::Log));
             world.refuse_writes_of(refused);
@@ -96,9 +95,8 @@ fn a_segment_that_has_changed_is_not_uploaded_under_the_key_of_its_last_attempt(
 #[test]
 fn a_segment_that_is_lost_before_its_upload_is_reported_and_holds_up_no_other() {
     for kept_bytes in [None, Some(0), Some(5_000)] {
-        let world = TestWorld::without_eviction();
-        world.sim.run(async {
-            let (node, _) = start_with_four_segments_to_upload(&world).await;
+        TestWorld::without_eviction().run(async |world| {
+            let (node, _) = start_with_four_segments_to_upload(world).await;
             match kept_bytes {
                 Some(bytes) => world.sim.disk().truncate(log_file(20), bytes).unwrap(),
                 None => world.sim.disk().delete(log_file(20)).unwrap(),
@@ -125,9 +123,8 @@ fn a_segment_that_is_lost_before_its_upload_is_reported_and_holds_up_no_other() 
 
 #[test]
 fn a_segment_that_cannot_be_read_for_its_upload_is_reported() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
-        let (node, _) = start_with_four_segments_to_upload(&world).await;
+    TestWorld::without_eviction().run(async |world| {
+        let (node, _) = start_with_four_segments_to_upload(world).await;
         fail_all(&world.sim, errno::EIO, IoOp::Read, "00020.log");
         world.clear_store_faults();
         world.sleep_secs(30).await;
@@ -137,8 +134,7 @@ fn a_segment_that_cannot_be_read_for_its_upload_is_reported() {
 
 #[test]
 fn the_check_of_a_lost_object_reports_that_its_file_is_missing_too() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let (node, mut model) = world.start_with_published_segments().await;
         world.remove_object(&world.object_key(1, FileKind::Log));
         world.sim.disk().delete(log_file(10)).unwrap();

@@ -36,10 +36,9 @@ fn flip_bit_in_object(world: &TestWorld, key: &str) {
 #[test]
 fn a_restored_segment_file_is_served_at_once_and_replaces_its_lost_object() {
     for damage in [TestWorld::remove_object, flip_bit_in_object] {
-        let world = TestWorld::new();
-        world.sim.run(async {
-            let (key, bytes) = create_closed_log_with_evicted_segments(&world).await;
-            damage(&world, &key);
+        TestWorld::new().run(async |world| {
+            let (key, bytes) = create_closed_log_with_evicted_segments(world).await;
+            damage(world, &key);
             world.sim.disk().put(log_file(10), &bytes).unwrap();
             let node = world.start_node().await;
             assert_eq!(served_offsets(&node).await, Vec::from_iter(0..30));
@@ -53,9 +52,8 @@ fn a_restored_segment_file_is_served_at_once_and_replaces_its_lost_object() {
 
 #[test]
 fn a_file_left_by_eviction_stays_until_its_object_is_verified() {
-    let world = TestWorld::new();
-    world.sim.run(async {
-        let (_, bytes) = create_closed_log_with_evicted_segments(&world).await;
+    TestWorld::new().run(async |world| {
+        let (_, bytes) = create_closed_log_with_evicted_segments(world).await;
         world.sim.disk().put(log_file(10), &bytes).unwrap();
         let node = world.start_node().await;
         world.start_store_outage(Duration::ZERO);
@@ -70,9 +68,8 @@ fn a_file_left_by_eviction_stays_until_its_object_is_verified() {
 
 #[test]
 fn a_file_from_a_diverged_log_is_kept_but_not_served() {
-    let world = TestWorld::new();
-    world.sim.run(async {
-        world.remove_object(&create_closed_log_with_evicted_segments(&world).await.0);
+    TestWorld::new().run(async |world| {
+        world.remove_object(&create_closed_log_with_evicted_segments(world).await.0);
         let other = stamp_batch_header(&batch(1, &[5; 10]), PARTITION_ID, 10, 77);
         world.sim.disk().put(log_file(10), &other).unwrap();
         let node = world.start_node().await;
@@ -85,9 +82,8 @@ fn a_file_from_a_diverged_log_is_kept_but_not_served() {
 
 #[test]
 fn a_damaged_object_is_remembered_across_a_restart() {
-    let world = TestWorld::new();
-    world.sim.run(async {
-        flip_bit_in_object(&world, &create_closed_log_with_evicted_segments(&world).await.0);
+    TestWorld::new().run(async |world| {
+        flip_bit_in_object(world, &create_closed_log_with_evicted_segments(world).await.0);
         for is_polled in [true, false, false] {
             let node = world.start_node().await;
             assert!(!is_polled || served_offsets(&node).await.len() == 28);
@@ -127,8 +123,7 @@ fn eviction_does_not_change_the_readable_offsets_of_a_damaged_segment_without_an
 #[test]
 fn polls_report_no_loss_while_a_disk_fault_delays_reconciliation_with_the_bucket() {
     for fault in [Fault::delay(Duration::from_secs(15)), Fault::fail(errno::EMFILE)] {
-        let world = TestWorld::without_eviction();
-        world.sim.run(async {
+        TestWorld::without_eviction().run(async |world| {
             world.create_closed_log_with_published_segments().await;
             world.sim.disk().put(log_file(0), &[]).unwrap();
             world.delete_local_file("tier-manifest");
@@ -146,8 +141,7 @@ fn polls_report_no_loss_while_a_disk_fault_delays_reconciliation_with_the_bucket
 #[test]
 fn a_segment_file_that_was_empty_when_uploaded_can_be_restored() {
     for stamped_us in [None, Some(77), Some(u64::MAX / 4)] {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             let node = world.open_node_without_claiming_bucket().await;
             let disk = world.sim.disk();
             world.append_segments(&node, 3, 5, 1_000).await;
@@ -190,8 +184,7 @@ fn damage_is_recorded_before_a_poll_reports_it() {
 /// segment would fail, because its object is missing and the bucket manifest is damaged.
 #[test]
 fn a_timestamp_lookup_past_a_damaged_file_succeeds_if_the_next_object_is_missing() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let model = world.create_closed_log_with_published_segments().await;
         let node = world.start_node().await;
         let disk = world.sim.disk();
@@ -208,8 +201,7 @@ fn a_timestamp_lookup_past_a_damaged_file_succeeds_if_the_next_object_is_missing
 
 #[test]
 fn a_scrub_does_not_count_a_postponed_repair_as_failed() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let log = world.start_with_published_segments().await.0.log;
         world.sim.disk().put(log_file(10), &[]).unwrap();
         let backup = log.snapshot().await.unwrap();
@@ -249,9 +241,8 @@ fn files_deleted_before_their_upload_can_be_restored_in_any_order() {
     let cases: [&[u64]; 8] =
         [&[0], &[10], &[30], &[0, 10], &[10, 0], &[10, 20], &[20, 10, 30], &[10, 30, 0, 20]];
     for (missing, at_once) in cases.into_iter().flat_map(|it| [(it, 1), (it, 4)]) {
-        let world = TestWorld::new();
-        world.sim.run(async {
-            let files = upload_with_missing_segments(&world, missing).await;
+        TestWorld::new().run(async |world| {
+            let files = upload_with_missing_segments(world, missing).await;
             let mut left = missing;
             for returned in missing.chunks(at_once) {
                 for base in returned {
@@ -259,11 +250,11 @@ fn files_deleted_before_their_upload_can_be_restored_in_any_order() {
                 }
                 left = &left[returned.len()..];
                 let expected = Vec::from_iter((0..40).filter(|it| !left.contains(&(it / 10 * 10))));
-                let (offsets, _) = served_offsets_and_damage_after_restart(&world).await;
+                let (offsets, _) = served_offsets_and_damage_after_restart(world).await;
                 assert_eq!(offsets, expected, "{returned:?} of {missing:?}");
                 assert_eq!(segment_offsets(&world.sim), [40], "{returned:?} of {missing:?}");
             }
-            let found = served_offsets_and_damage_after_restart(&world).await;
+            let found = served_offsets_and_damage_after_restart(world).await;
             assert_eq!(found, (Vec::from_iter(0..40), 0), "{missing:?}");
         });
     }
@@ -284,9 +275,8 @@ fn a_file_restored_between_upload_and_eviction_is_uploaded() {
 
 #[test]
 fn a_restored_file_that_overlaps_adjacent_segments_is_kept_but_not_served() {
-    let world = TestWorld::new();
-    world.sim.run(async {
-        let files = upload_with_missing_segments(&world, &[10]).await;
+    TestWorld::new().run(async |world| {
+        let files = upload_with_missing_segments(world, &[10]).await;
         let disk = world.sim.disk();
         let [before, own, after, _] =
             files.each_ref().map(|it| BatchHeader::parse(it).unwrap().base_timestamp);
@@ -294,7 +284,7 @@ fn a_restored_file_that_overlaps_adjacent_segments_is_kept_but_not_served() {
             |us, messages| stamp_batch_header(&batch(1, &vec![5; messages]), PARTITION_ID, 10, us);
         let assert_refused = async |bytes: &[u8]| {
             disk.put(log_file(10), bytes).unwrap();
-            assert_eq!(served_offsets_and_damage_after_restart(&world).await.0.len(), 30);
+            assert_eq!(served_offsets_and_damage_after_restart(world).await.0.len(), 30);
             assert_eq!(segment_offsets(&world.sim), vec![10, 40]);
         };
         for other in [file(before, 10), file(after, 10), file(own, 11)] {
@@ -307,12 +297,11 @@ fn a_restored_file_that_overlaps_adjacent_segments_is_kept_but_not_served() {
 
 #[test]
 fn a_file_from_a_diverged_log_is_not_deleted_even_if_the_segments_object_is_intact() {
-    let world = TestWorld::new();
-    world.sim.run(async {
-        create_closed_log_with_evicted_segments(&world).await;
+    TestWorld::new().run(async |world| {
+        create_closed_log_with_evicted_segments(world).await;
         let other = stamp_batch_header(&batch(1, &[5; 10]), PARTITION_ID, 10, 77);
         world.sim.disk().put(log_file(10), &other).unwrap();
-        let found = served_offsets_and_damage_after_restart(&world).await;
+        let found = served_offsets_and_damage_after_restart(world).await;
         assert_eq!(found, (Vec::from_iter(0..30), 0));
         assert_eq!(segment_offsets(&world.sim), [10, 30]);
     });

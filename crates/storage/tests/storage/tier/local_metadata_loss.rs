@@ -10,8 +10,7 @@ use crate::common::*;
 #[test]
 fn the_start_offset_comes_from_the_bucket_if_all_local_manifest_files_are_lost() {
     for has_run_without_tier in [false, true] {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             let (node, mut model) = world.start_with_evicted_segments(3).await;
             node.log.trim(10).await.unwrap();
             model.batches.drain(..5);
@@ -43,8 +42,7 @@ fn the_start_offset_comes_from_the_bucket_if_all_local_manifest_files_are_lost()
 #[test]
 fn a_lost_manifest_is_reported_with_or_without_a_bucket_manifest_copy() {
     for lost in [&["manifest"][..], &["manifest", MANIFEST_COPY_FILE]] {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             let (node, _) = world.start_with_evicted_segments(2).await;
             node.log.close().await.unwrap();
             lost.iter().for_each(|name| world.delete_local_file(name));
@@ -116,8 +114,7 @@ fn an_outdated_directory_given_the_latest_bucket_manifest_appends_at_the_buckets
 
 #[test]
 fn a_lost_directory_is_served_from_the_bucket_and_writable_once_the_loss_is_accepted() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, mut model) = world.start_with_evicted_segments(1).await;
         let disk = world.sim.disk();
         node.log.store_offset(consumer(1), 5, Ack::Durable).await.unwrap();

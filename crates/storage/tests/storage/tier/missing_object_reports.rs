@@ -61,8 +61,7 @@ fn a_scrub_counts_objects_as_unchecked_not_damaged_if_the_whole_bucket_appears_e
 #[test]
 fn an_outage_that_ends_during_a_scrub_is_not_reported_as_damage() {
     for delay_ms in (0..20).map(|step| step * step) {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             let (node, _) = world.start_with_evicted_segments(2).await;
             let store = world.store.clone();
             let objects = world.store.with(std::mem::take);
@@ -75,8 +74,7 @@ fn an_outage_that_ends_during_a_scrub_is_not_reported_as_damage() {
 
 #[test]
 fn a_lost_object_is_reported_only_until_it_is_restored() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, _) = world.start_with_evicted_segments(2).await;
         let key = world.object_key(0, FileKind::Log);
         let object = world.read_object(&key);

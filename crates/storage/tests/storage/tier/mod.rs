@@ -68,6 +68,10 @@ impl TestWorld {
         TestWorld { sim, store, bucket_owner: Cell::new(owner), config }
     }
 
+    fn run(&self, test: impl AsyncFnOnce(&TestWorld)) {
+        self.sim.run(test(self));
+    }
+
     /// Opens the partition without claiming the bucket.
     async fn open_node_without_claiming_bucket(&self) -> TestNode {
         self.open_node_on(default_shared(&self.sim)).await

@@ -62,17 +62,16 @@ fn a_file_is_not_evicted_until_its_lost_object_is_uploaded_again() {
 #[test]
 fn a_scrub_restores_segment_objects_indexes_and_the_bucket_manifest() {
     for damage in OBJECT_DAMAGE_KINDS {
-        let world = TestWorld::without_eviction();
-        world.sim.run(async {
+        TestWorld::without_eviction().run(async |world| {
             let (node, _) = world.start_with_published_segments().await;
             let keys =
                 || [world.object_key(0, FileKind::Log), world.object_key(1, FileKind::Index)];
             let before = keys().map(|key| world.read_object(&key));
-            keys().iter().for_each(|key| damage(&world, key));
+            keys().iter().for_each(|key| damage(world, key));
             let found = scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await;
             assert!(matches!(found, (1, 1) | (2, 2)));
             assert_eq!(node.tier_stats().repaired_objects, 2);
-            damage(&world, &manifest_key(3));
+            damage(world, &manifest_key(3));
             scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await;
             assert!(keys().map(|key| world.read_object(&key)) == before);
         });
@@ -81,8 +80,7 @@ fn a_scrub_restores_segment_objects_indexes_and_the_bucket_manifest() {
 
 #[test]
 fn a_scrub_reports_an_evicted_segments_missing_object_until_it_is_restored() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, _) = world.start_with_evicted_segments(2).await;
         assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await, (0, 0));
         assert_eq!(node.tier_stats().verified_bytes, 0);
@@ -102,8 +100,7 @@ fn a_scrub_reports_an_evicted_segments_missing_object_until_it_is_restored() {
 #[test]
 fn a_lost_bucket_manifest_without_a_local_copy_is_rebuilt_from_the_objects() {
     for (kind, is_restore) in (0..4).flat_map(|kind| [(kind, false), (kind, true)]) {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             let (node, mut model) = world.start_with_evicted_segments(1).await;
             let older = world.read_object(&manifest_key(3));
             world.append_segment(&node, &mut model, 5, 40_000).await;
@@ -111,8 +108,8 @@ fn a_lost_bucket_manifest_without_a_local_copy_is_rebuilt_from_the_objects() {
             node.log.close().await.unwrap();
             let before = world.bucket_manifest().segments;
             match OBJECT_DAMAGE_KINDS.get(kind) {
-                Some(damage) => damage(&world, &manifest_key(3)),
-                None => modify_object(&world, &manifest_key(3), |bytes| *bytes = older),
+                Some(damage) => damage(world, &manifest_key(3)),
+                None => modify_object(world, &manifest_key(3), |bytes| *bytes = older),
             }
             if is_restore {
                 claim_partition(&*world.store.shared(), 3, 99).await.unwrap();
@@ -128,8 +125,7 @@ fn a_lost_bucket_manifest_without_a_local_copy_is_rebuilt_from_the_objects() {
 
 #[test]
 fn retention_does_not_delete_objects_that_a_preserved_manifest_lists() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, mut model) = world.start_with_evicted_segments(1).await;
         let kept = world.read_object(&manifest_key(3));
         world.store.with(|objects| objects.insert(kept_manifest_key(3, 1), kept.into()));
@@ -142,12 +138,11 @@ fn retention_does_not_delete_objects_that_a_preserved_manifest_lists() {
 
 #[test]
 fn a_gap_that_the_operator_accepted_is_recorded_in_the_bucket_and_not_counted_as_damage() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let node = world.open_node_without_claiming_bucket().await;
         world.append_segment(&node, &mut LogModel::default(), 5, 1_000).await;
         node.log.close().await.unwrap();
-        simulate_lossy_repair(&world, 0, 2);
+        simulate_lossy_repair(world, 0, 2);
         world.sim.disk().put(partition_file(gap_file_name(&(4..6))), &[]).unwrap();
         let node = world.start_node().await;
         assert_eq!(offset_ranges_reported_corrupt(&node).await, []);
@@ -174,8 +169,7 @@ fn one_corrupted_read_does_not_lose_the_only_copy_of_a_segment() {
 
 #[test]
 fn a_rebuilt_manifest_omits_uploads_by_a_former_owner_after_a_restore() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, mut model) = world.start_with_evicted_segments(1).await;
         claim_partition(&*world.store.shared(), 3, 98).await.unwrap();
         world.append_segment(&node, &mut model, 5, 1_000).await;

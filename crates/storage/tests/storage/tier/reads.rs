@@ -23,8 +23,7 @@ fn segment_and_index_are_uploaded_verbatim() {
 
 #[test]
 fn polls_return_the_same_results_before_and_after_eviction() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let node = world.open_node_without_claiming_bucket().await;
         let mut model = LogModel::default();
         for (batches, len) in [(3, 10), (25, 100_000), (1, 3_000_000), (4, 500)] {
@@ -84,8 +83,7 @@ fn concurrent_readers_fetch_little_extra_data_and_respect_the_cache_limit() {
 
 #[test]
 fn without_a_store_evicted_messages_are_counted_but_cannot_be_polled() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, _) = world.start_with_evicted_segments(2).await;
         let figures = node.log.figures().await;
         assert_eq!((figures.segments, figures.messages, figures.bytes), (3, 20, 23_520));

@@ -179,8 +179,7 @@ fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
 
 #[test]
 fn a_repair_succeeds_despite_store_errors_before_the_manifest_is_read() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let model = world.create_closed_log_with_published_segments().await;
         world.sim.disk().flip_bit(log_file(10), 3_000, 0).unwrap();
         let requests =
@@ -226,12 +225,11 @@ fn a_timestamp_lookup_past_a_lost_segment_returns_no_batch_older_than_requested(
 
 #[test]
 fn a_lookup_by_time_succeeds_despite_a_damaged_file_and_a_damaged_next_object() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let wanted = world.create_closed_log_with_published_segments().await.batches[5].1;
         world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
         world.flip_bit_in_segment_object(1, 1_000);
-        delay_repair(&world);
+        delay_repair(world);
         let node = world.start_node().await;
         let got = poll_one(&node.log, From::Timestamp(wanted.base_timestamp)).await;
         assert_eq!(got.next_offset, wanted.base_offset + 1);
@@ -242,8 +240,7 @@ fn a_lookup_by_time_succeeds_despite_a_damaged_file_and_a_damaged_next_object() 
 #[test]
 fn a_transient_read_corruption_does_not_trigger_the_repair_of_an_intact_file() {
     for nth in 0..4 {
-        let world = TestWorld::without_eviction();
-        world.sim.run(async {
+        TestWorld::without_eviction().run(async |world| {
             world.create_closed_log_with_published_segments().await;
             let disk = world.sim.disk();
             disk.put(log_file(10).with_extension("damaged"), b"").unwrap();

@@ -33,11 +33,10 @@ fn damaged_segments_are_served_and_repaired_whichever_manifests_are_lost() {
             [0, 10, 20].into_iter().flat_map(|log| (0..8).map(move |lost| (log, lost)))
         {
             println!("kind {kind}, segment {log}, manifests {manifests}");
-            let world = TestWorld::without_eviction();
-            world.sim.run(async {
+            TestWorld::without_eviction().run(async |world| {
                 let model = world.create_closed_log_with_published_segments().await;
                 let disk = world.sim.disk();
-                let before = segment_contents(&world);
+                let before = segment_contents(world);
                 let listed = world.bucket_manifest().segments;
                 damage(disk, log);
                 (manifests & 1 > 0).then(|| world.delete_local_file(MANIFEST_COPY_FILE));
@@ -48,7 +47,7 @@ fn damaged_segments_are_served_and_repaired_whichever_manifests_are_lost() {
                 world.sleep_secs(20).await;
                 // Without its manifest, the log treats a missing first segment as evicted.
                 let is_evicted = (kind, log) == (5, 0) && manifests & 4 > 0;
-                assert!(segment_contents(&world) == before[usize::from(is_evicted)..]);
+                assert!(segment_contents(world) == before[usize::from(is_evicted)..]);
                 assert!(is_evicted || world.bucket_manifest().segments == listed);
                 assert_eq!(node.shared.damaged_segments(), 0);
                 assert_eq!(node.tier_stats().failing_partitions, 0);
@@ -60,11 +59,10 @@ fn damaged_segments_are_served_and_repaired_whichever_manifests_are_lost() {
 
 #[test]
 fn missing_files_are_rebuilt_as_they_were_published_even_if_the_manifest_copy_is_outdated() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let model = world.create_closed_log_with_published_segments().await;
         let disk = world.sim.disk();
-        let before = segment_contents(&world);
+        let before = segment_contents(world);
         let mut outdated = world.bucket_manifest();
         outdated.segments.truncate(1);
         disk.put(manifest_copy_path(), &outdated.encode()).unwrap();
@@ -77,7 +75,7 @@ fn missing_files_are_rebuilt_as_they_were_published_even_if_the_manifest_copy_is
         world.sleep_secs(2).await;
         world.claim_bucket(&node).await.unwrap();
         world.sleep_secs(20).await;
-        assert!(segment_contents(&world) == before, "{:?}", segment_offsets(&world.sim));
+        assert!(segment_contents(world) == before, "{:?}", segment_offsets(&world.sim));
         node.assert_serves(&model).await;
     });
 }
@@ -85,16 +83,15 @@ fn missing_files_are_rebuilt_as_they_were_published_even_if_the_manifest_copy_is
 #[test]
 fn a_scrub_repairs_unpolled_damage_and_quarantines_the_original() {
     for damage in FILE_DAMAGE_KINDS {
-        let world = TestWorld::without_eviction();
-        world.sim.run(async {
+        TestWorld::without_eviction().run(async |world| {
             let (node, _) = world.start_with_published_segments().await;
             let disk = world.sim.disk();
-            let before = segment_contents(&world);
+            let before = segment_contents(world);
             assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, 1 << 20).await, (0, 0));
             damage(disk, 10);
             let damaged = disk.contents(log_file(10)).unwrap_or_default();
             assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, 1 << 20).await, (1, 1));
-            assert!(segment_contents(&world) == before);
+            assert!(segment_contents(world) == before);
             let kept = disk.contents(partition_file("quarantine/00000000000000000010.log.0"));
             assert!(kept.unwrap_or_default() == damaged);
         });
@@ -103,8 +100,7 @@ fn a_scrub_repairs_unpolled_damage_and_quarantines_the_original() {
 
 #[test]
 fn unreadable_sectors_are_replaced_and_a_lookup_by_time_uses_the_bucket() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let model = world.create_closed_log_with_published_segments().await;
         world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
         let node = world.start_node().await;
@@ -113,11 +109,11 @@ fn unreadable_sectors_are_replaced_and_a_lookup_by_time_uses_the_bucket() {
         assert_eq!(poll_one(&node.log, From::Timestamp(time)).await.next_offset, 3);
         drop(backup);
         world.sleep_secs(2).await;
-        let before = segment_contents(&world);
+        let before = segment_contents(world);
         let unreadable = Fault::fail(errno::EIO).of(IoOp::Read).on("10.log").over(4096..8192);
         world.sim.disk().inject(unreadable.for_ever());
         assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, 1 << 20).await, (1, 1));
-        assert!(segment_contents(&world) == before);
+        assert!(segment_contents(world) == before);
     });
 }
 
@@ -150,8 +146,7 @@ fn a_crash_at_any_step_of_a_repair_leaves_the_old_or_the_new_file() {
 
 #[test]
 fn a_repair_is_postponed_by_a_store_outage_a_full_disk_or_a_running_backup() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let model = world.create_closed_log_with_published_segments().await;
         let disk = world.sim.disk();
         FILE_DAMAGE_KINDS[0](disk, 10);
@@ -177,8 +172,7 @@ fn a_repair_is_postponed_by_a_store_outage_a_full_disk_or_a_running_backup() {
 
 #[test]
 fn a_repair_is_abandoned_when_its_segment_is_trimmed() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         world.create_closed_log_with_published_segments().await;
         FILE_DAMAGE_KINDS[0](world.sim.disk(), 0);
         let slow = Fault::delay(Duration::from_secs(5)).of(IoOp::Write).on("repair.tmp");
@@ -216,8 +210,7 @@ fn offsets_accepted_as_lost_are_restored_if_the_bucket_has_them() {
 
 #[test]
 fn polls_report_as_corrupt_only_the_batches_lost_from_both_disk_and_bucket() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         world.create_closed_log_with_published_segments().await;
         world.sim.disk().delete(log_file(10)).unwrap();
         world.flip_bit_in_segment_object(1, 3_000);

@@ -46,10 +46,9 @@ async fn assert_whole_log_is_in_bucket(world: &TestWorld, node: &TestNode, case:
 
 #[test]
 fn lost_and_damaged_objects_are_served_and_restored_from_a_peer() {
-    let world = TestWorld::new();
-    world.sim.run(async {
-        let node = start_replica(&world).await;
-        append_segments(&world, &node, &[4, 8]).await;
+    TestWorld::new().run(async |world| {
+        let node = start_replica(world).await;
+        append_segments(world, &node, &[4, 8]).await;
         world.remove_object(&world.object_key(0, FileKind::Log));
         world.flip_bit_in_segment_object(1, 1_000);
         let peer = FakePeer(|offset| (offset >= 6).then_some(SourceError::Damaged));
@@ -57,21 +56,20 @@ fn lost_and_damaged_objects_are_served_and_restored_from_a_peer() {
         for offset in [0, 4] {
             assert_eq!(poll_one(&node.log, From::Offset(offset)).await.next_offset, offset + 1);
         }
-        assert_whole_log_is_in_bucket(&world, &node, "after polls").await;
+        assert_whole_log_is_in_bucket(world, &node, "after polls").await;
         node.log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
         world.remove_object(&world.object_key(0, FileKind::Log));
         assert_eq!(scrub_and_count_damaged_and_repaired(&node.log, u64::MAX).await, (1, 1));
-        assert_whole_log_is_in_bucket(&world, &node, "after a scrub").await;
+        assert_whole_log_is_in_bucket(world, &node, "after a scrub").await;
     });
 }
 
 #[test]
 fn missing_offsets_are_uploaded_even_if_a_peer_supplies_them_only_after_a_restart() {
     for case in ["at once", "late"] {
-        let world = TestWorld::new();
-        world.sim.run(async {
-            let mut node = start_replica(&world).await;
-            append_segments(&world, &node, &[4, 8]).await;
+        TestWorld::new().run(async |world| {
+            let mut node = start_replica(world).await;
+            append_segments(world, &node, &[4, 8]).await;
             assert_eq!(node.log.trim(4).await.unwrap().start, 4);
             world.sleep_secs(10).await;
             let peer = FakePeer(move |offset| {
@@ -79,26 +77,25 @@ fn missing_offsets_are_uploaded_even_if_a_peer_supplies_them_only_after_a_restar
             });
             node.log.set_repair_source(Some(Arc::new(peer)));
             node.log = extend_with_missing_offsets(&node.log, 0, 12).await;
-            append_segments(&world, &node, &[14]).await;
+            append_segments(world, &node, &[14]).await;
             world.sleep_secs(30).await;
             assert_eq!(world.bucket_manifest().end(), 14);
             let expected = if case == "late" { vec![(0, 2), (8, 10)] } else { vec![] };
             assert_eq!(missing_offset_ranges(&node.log).await, expected);
             node.log.close().await.unwrap();
-            assert_whole_log_is_in_bucket(&world, &start_replica(&world).await, case).await;
+            assert_whole_log_is_in_bucket(world, &start_replica(world).await, case).await;
         });
     }
 }
 
 #[test]
 fn gaps_in_evicted_segments_count_as_missing_messages_until_a_peer_has_responded() {
-    let world = TestWorld::new();
-    world.sim.run(async {
-        let mut node = start_replica(&world).await;
+    TestWorld::new().run(async |world| {
+        let mut node = start_replica(world).await;
         let down = FakePeer(|_| Some(SourceError::Unavailable("down".to_owned())));
         node.log.set_repair_source(Some(Arc::new(down)));
         node.log = extend_with_missing_offsets(&node.log, 0, 12).await;
-        append_segments(&world, &node, &[14]).await;
+        append_segments(world, &node, &[14]).await;
         world.sleep_secs(120).await;
         assert_eq!(segment_offsets(&world.sim), vec![14]);
         assert_eq!(node.log.stats().missing_messages, 12);
@@ -155,9 +152,8 @@ fn cached_ranges_of_trimmed_objects_do_not_hide_restored_ones() {
             Box::pin(std::future::ready(Ok(small_batch(offset))))
         }
     }
-    let world = TestWorld::new();
-    world.sim.run(async {
-        let log = start_replica(&world).await.log;
+    TestWorld::new().run(async |world| {
+        let log = start_replica(world).await.log;
         log.set_repair_source(Some(Arc::new(SmallBatchRepairSource)));
         for offset in 0..6 {
             append_from_leader(&log, &small_batch(offset)).await.unwrap();
@@ -187,15 +183,14 @@ fn a_replica_reads_batches_that_only_the_bucket_holds_before_consumers_may_see_t
     // Build the same log in a second fixture, as if its gap had been repaired. Trim it and move its
     // start offset back to 0. Then swap in the first fixture's bucket, which reflects none of these
     // changes.
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
-        let node = start_replica(&world).await;
-        append_segments(&world, &node, &[4, 8]).await;
+    TestWorld::without_eviction().run(async |world| {
+        let node = start_replica(world).await;
+        append_segments(world, &node, &[4, 8]).await;
         assert_eq!(node.log.trim(4).await.unwrap().start, 4);
         extend_with_missing_offsets(&node.log, 0, 8).await.close().await.unwrap();
         world.store.with(|objects| *objects = with_hole);
         world.delete_local_file("tier-manifest");
-        let log = start_replica_with_visible_end_offset(&world, 0).await.log;
+        let log = start_replica_with_visible_end_offset(world, 0).await.log;
         log.set_repair_source(None);
         assert!(read_whole_log(&log).await.starts_with(&first));
     });
@@ -211,17 +206,16 @@ fn a_restarted_replica_reads_its_whole_log_if_the_bucket_has_other_segment_bound
         append_segments(&world, &node, &[4, 8]).await;
         (read_whole_log(&node.log).await, world.store.with(|objects| objects.clone()))
     });
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
-        let node = start_replica(&world).await;
-        append_segments(&world, &node, &[4, 6, 8]).await;
+    TestWorld::without_eviction().run(async |world| {
+        let node = start_replica(world).await;
+        append_segments(world, &node, &[4, 6, 8]).await;
         node.log.trim(4).await.unwrap();
         extend_with_missing_offsets(&node.log, 0, 8).await.close().await.unwrap();
         world.store.with(|objects| *objects = published);
         world.delete_local_file("tier-manifest");
         assert_eq!(segment_offsets(&world.sim), vec![4, 6, 8]);
         assert_eq!(world.bucket_manifest().segments.len(), 2);
-        let log = start_replica_with_visible_end_offset(&world, 0).await.log;
+        let log = start_replica_with_visible_end_offset(world, 0).await.log;
         log.set_repair_source(None);
         assert!(read_whole_log(&log).await == all);
     });
@@ -230,10 +224,9 @@ fn a_restarted_replica_reads_its_whole_log_if_the_bucket_has_other_segment_bound
 #[test]
 fn retries_of_a_refused_upload_from_a_peer_add_no_objects() {
     for refused in [".index", "manifest"] {
-        let world = TestWorld::new();
-        world.sim.run(async {
-            let node = start_replica(&world).await;
-            append_segments(&world, &node, &[4, 8]).await;
+        TestWorld::new().run(async |world| {
+            let node = start_replica(world).await;
+            append_segments(world, &node, &[4, 8]).await;
             world.remove_object(&world.object_key(0, FileKind::Log));
             world.refuse_writes_of(refused);
             poll_one(&node.log, From::Offset(0)).await;
@@ -241,20 +234,19 @@ fn retries_of_a_refused_upload_from_a_peer_add_no_objects() {
             assert!(node.tier_stats().errors > 5, "{refused}");
             assert!(world.object_count() <= 5, "{refused}: {}", world.object_count());
             world.clear_store_faults();
-            assert_whole_log_is_in_bucket(&world, &node, refused).await;
+            assert_whole_log_is_in_bucket(world, &node, refused).await;
         });
     }
 }
 
 #[test]
 fn a_fenced_replica_still_appends_its_leaders_batches() {
-    let world = TestWorld::new();
-    world.sim.run(async {
-        let node = start_replica(&world).await;
-        append_segments(&world, &node, &[10]).await;
+    TestWorld::new().run(async |world| {
+        let node = start_replica(world).await;
+        append_segments(world, &node, &[10]).await;
         node.ownership.restrictions.set_superseded();
         world.sleep_secs(1).await;
-        append_segments(&world, &node, &[20]).await;
+        append_segments(world, &node, &[20]).await;
         assert_eq!(node.log.bounds().end, 20);
     });
 }

@@ -61,8 +61,7 @@ fn retention_covers_both_tiers_and_respects_consumers_and_the_grace_period() {
 
 #[test]
 fn consumer_offsets_are_published_at_most_once_per_period() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, _) = world.start_with_evicted_segments(1).await;
         let before = world.bucket_manifest().sequence;
         for offset in 0..10 {
@@ -77,8 +76,7 @@ fn consumer_offsets_are_published_at_most_once_per_period() {
 
 #[test]
 fn a_deleted_partition_leaves_the_catalog_before_its_objects_are_deleted() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, _) = world.start_with_evicted_segments(2).await;
         node.log.close().await.unwrap();
         let mut bucket = world.claim_bucket(&node).await.unwrap();
@@ -158,8 +156,7 @@ fn retention_waits_for_the_cluster_only_if_a_deletion_is_outstanding_at_the_next
             unreachable!("nothing is damaged")
         }
     }
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let (node, _) = world.start_with_published_segments().await;
         let slot = CoordinatorSlot::default();
         slot.set(Arc::new(IdleCoordinator));

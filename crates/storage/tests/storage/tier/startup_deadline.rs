@@ -132,11 +132,10 @@ fn passes_readiness_check(log: &Log) -> bool {
 #[test]
 fn appends_wait_at_most_five_seconds_whatever_the_number_of_shards() {
     for (shards, delay) in [(1, SLOW_STORE_DELAY), (8, SLOW_STORE_DELAY), (8, HUNG_STORE_DELAY)] {
-        let world = TestWorld::new();
-        world.sim.run(async {
-            let logs = restart_with_slow_store(&world, shards, delay, &Arc::default()).await;
+        TestWorld::new().run(async |world| {
+            let logs = restart_with_slow_store(world, shards, delay, &Arc::default()).await;
             assert!(!logs.iter().any(passes_readiness_check));
-            let counts = append_and_count_stored_and_refused(&world, &logs, DEADLINE).await;
+            let counts = append_and_count_stored_and_refused(world, &logs, DEADLINE).await;
             assert_eq!(counts, (200, 0));
             assert!(logs.iter().all(passes_readiness_check));
         });
@@ -146,12 +145,11 @@ fn appends_wait_at_most_five_seconds_whatever_the_number_of_shards() {
 #[test]
 fn a_partition_with_a_waiting_append_is_compared_with_the_bucket_first() {
     for shards in [1, 8] {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             let logs =
-                restart_with_slow_store(&world, shards, SLOW_STORE_DELAY, &Arc::default()).await;
+                restart_with_slow_store(world, shards, SLOW_STORE_DELAY, &Arc::default()).await;
             let counts =
-                append_and_count_stored_and_refused(&world, &logs[192..], SLOW_STORE_DELAY).await;
+                append_and_count_stored_and_refused(world, &logs[192..], SLOW_STORE_DELAY).await;
             assert_eq!(counts, (8, 0));
         });
     }
@@ -159,15 +157,14 @@ fn a_partition_with_a_waiting_append_is_compared_with_the_bucket_first() {
 
 #[test]
 fn appends_are_refused_at_the_deadline_if_any_partition_is_behind_the_bucket() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         // Only the last partition is up to date with the bucket.
         for incarnation in 1..200 {
             let manifest = RemoteManifest { incarnation, start: 10, ..RemoteManifest::default() };
             world.store.put(&manifest_key(incarnation), manifest.encode().into()).await.unwrap();
         }
-        let logs = restart_with_slow_store(&world, 2, SLOW_STORE_DELAY, &Arc::default()).await;
-        let counts = append_and_count_stored_and_refused(&world, &logs[..199], DEADLINE).await;
+        let logs = restart_with_slow_store(world, 2, SLOW_STORE_DELAY, &Arc::default()).await;
+        let counts = append_and_count_stored_and_refused(world, &logs[..199], DEADLINE).await;
         assert_eq!(counts, (0, 199));
         world.sleep_secs(60).await;
         assert_eq!(logs[199].condition(), Condition::Serving);
@@ -200,8 +197,7 @@ fn appends_to_a_fenced_directory_or_a_backup_are_refused_at_the_deadline() {
 
 #[test]
 fn a_directory_stops_counting_as_outdated_once_no_partition_is_behind_the_bucket() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let open_other = async |shared| {
             let dir = default_location().dir.with_file_name("other");
             let location = Location { dir, incarnation: 4, ..default_location() };

@@ -12,8 +12,7 @@ use crate::common::*;
 
 #[test]
 fn appends_fill_the_disk_during_an_outage_and_eviction_frees_it_afterwards() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, mut model) = world.start_with_evicted_segments(1).await;
         world.start_store_outage(Duration::ZERO);
         world.sim.disk().set_capacity(world.sim.disk().used() + (8 << 20));
@@ -45,8 +44,7 @@ fn appends_fill_the_disk_during_an_outage_and_eviction_frees_it_afterwards() {
 
 #[test]
 fn a_full_disk_evicts_segments_that_local_retention_would_keep() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let (node, _) = world.start_with_segments(1, 10, 100_000).await;
         assert_eq!(segment_offsets(&world.sim), [0, 20]);
         world.sim.disk().set_capacity(world.sim.disk().used());
@@ -59,8 +57,7 @@ fn a_full_disk_evicts_segments_that_local_retention_would_keep() {
 
 #[test]
 fn a_hung_store_blocks_no_local_operation_and_waiting_polls_are_bounded() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, model) = world.start_with_evicted_segments(1).await;
         world.start_store_outage(Duration::from_secs(1_000));
         let began = world.sim.clock().elapsed();
@@ -91,8 +88,7 @@ fn a_write_with_an_unknown_result_is_read_back_and_nothing_is_uploaded_twice() {
         (StoreFault::Conflict, 2),
         (late, 2),
     ] {
-        let world = TestWorld::new();
-        world.sim.run(async {
+        TestWorld::new().run(async |world| {
             let (node, mut model) = world.start_with_evicted_segments(1).await;
             let requests = world.inject_store_fault(StoreOp::PutIf, fault, 1);
             world.append_segment(&node, &mut model, 5, 10).await;
@@ -107,8 +103,7 @@ fn a_write_with_an_unknown_result_is_read_back_and_nothing_is_uploaded_twice() {
 
 #[test]
 fn creating_the_bucket_manifest_is_retried_after_a_spurious_write_conflict() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let node = world.start_node().await;
         let mut model = LogModel::default();
         world.inject_store_fault(StoreOp::PutIf, StoreFault::Conflict, 2);
@@ -141,8 +136,7 @@ fn a_store_that_ignores_write_preconditions_receives_no_uploads() {
 
 #[test]
 fn after_a_restore_the_former_owner_neither_publishes_nor_evicts_nor_deletes() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, mut model) = world.start_with_evicted_segments(3).await;
         let store = world.store.shared();
         let (catalog, ()) = take_over(&*store, 99, 0, |_| Ok::<_, TierError>(())).await.unwrap();
@@ -165,8 +159,7 @@ fn after_a_restore_the_former_owner_neither_publishes_nor_evicts_nor_deletes() {
 
 #[test]
 fn claiming_a_bucket_fails_if_the_directory_is_outdated_or_the_bucket_was_emptied() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, mut model) = world.start_with_evicted_segments(1).await;
         let older = world.bucket_owner.get();
         let first = world.claim_bucket(&node).await.unwrap();
@@ -196,8 +189,7 @@ fn claiming_a_bucket_fails_if_the_directory_is_outdated_or_the_bucket_was_emptie
 
 #[test]
 fn a_segment_uploaded_while_the_bucket_was_swapped_for_an_empty_one_is_not_lost() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, mut model) = world.start_with_evicted_segments(1).await;
         let original_objects = world.store.with(std::mem::take);
         world.append_segment(&node, &mut model, 5, 10).await;

@@ -42,8 +42,7 @@ impl TestWorld {
 
 #[test]
 fn a_rebuilt_entry_of_a_damaged_object_does_not_cover_the_local_files_after_it() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         world.create_closed_log_with_published_segments().await;
         world.flip_bit_in_segment_object(0, 3_000);
         world.remove_object(&world.object_key(1, FileKind::Log));
@@ -61,8 +60,7 @@ fn a_rebuilt_entry_of_a_damaged_object_does_not_cover_the_local_files_after_it()
 
 #[test]
 fn a_trim_of_all_evicted_segments_does_not_fail_the_manifest_read_that_a_poll_awaits() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         world.create_closed_log_with_published_segments().await;
         world.delete_local_file(MANIFEST_COPY_FILE);
         let node = world.open_node_without_claiming_bucket().await;
@@ -78,13 +76,12 @@ fn a_trim_of_all_evicted_segments_does_not_fail_the_manifest_read_that_a_poll_aw
 #[test]
 fn without_a_bucket_manifest_objects_after_a_missing_or_damaged_one_are_still_found() {
     for (object, is_missing) in [(0, true), (0, false), (1, true), (1, false)] {
-        let world = TestWorld::without_eviction();
-        world.sim.run(async {
+        TestWorld::without_eviction().run(async |world| {
             let model = world.create_closed_log_with_published_segments().await;
             let key = world.object_key(object, FileKind::Log);
             match is_missing {
                 true => world.remove_object(&key),
-                false => modify_object(&world, &key, |bytes| bytes[3_000] ^= 1),
+                false => modify_object(world, &key, |bytes| bytes[3_000] ^= 1),
             }
             world.lose_bucket_manifest_and_copy();
             world.sim.disk().delete(log_file(20)).unwrap();
@@ -95,8 +92,7 @@ fn without_a_bucket_manifest_objects_after_a_missing_or_damaged_one_are_still_fo
 
 #[test]
 fn a_trimmed_log_without_any_manifest_is_repaired() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let (node, mut model) = world.start_with_published_segments().await;
         node.log.trim(10).await.unwrap();
         world.sleep_secs(20).await;
@@ -144,8 +140,7 @@ fn nothing_is_evicted_until_a_damaged_manifest_is_replaced() {
 
 #[test]
 fn a_file_left_by_a_trim_is_not_mistaken_for_the_lost_first_segment() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let (node, mut model) = world.start_with_published_segments().await;
         let disk = world.sim.disk();
         let leftover = disk.contents(log_file(0)).unwrap();
@@ -180,8 +175,7 @@ fn a_timestamp_lookup_finds_the_first_batch_after_all_sealed_segment_files_are_l
 
 #[test]
 fn a_trim_that_is_recorded_only_in_the_bucket_is_applied() {
-    let world = TestWorld::new();
-    world.sim.run(async {
+    TestWorld::new().run(async |world| {
         let (node, _) = world.start_with_evicted_segments(3).await;
         let disk = world.sim.disk();
         let path = manifest_copy_path();
@@ -198,8 +192,7 @@ fn a_trim_that_is_recorded_only_in_the_bucket_is_applied() {
 
 #[test]
 fn a_repaired_segment_is_not_assumed_to_cover_the_lost_segment_after_it() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let model = world.create_closed_log_with_published_segments().await;
         let disk = world.sim.disk();
         let mut lagging = world.bucket_manifest();
@@ -218,8 +211,7 @@ fn a_repaired_segment_is_not_assumed_to_cover_the_lost_segment_after_it() {
 
 #[test]
 fn a_rebuilt_bucket_manifest_reuses_the_existing_objects_of_intact_segments() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let model = world.create_closed_log_with_published_segments().await;
         let listed = world.bucket_manifest().segments;
         world.lose_bucket_manifest_and_copy();
@@ -230,8 +222,7 @@ fn a_rebuilt_bucket_manifest_reuses_the_existing_objects_of_intact_segments() {
 
 #[test]
 fn a_manifest_from_before_a_rebuild_does_not_lose_the_object_of_a_missing_file() {
-    let world = TestWorld::without_eviction();
-    world.sim.run(async {
+    TestWorld::without_eviction().run(async |world| {
         let model = world.create_closed_log_with_published_segments().await;
         let mut outdated = world.bucket_manifest();
         let unlisted = outdated.segments.split_off(1);
@@ -242,7 +233,7 @@ fn a_manifest_from_before_a_rebuild_does_not_lose_the_object_of_a_missing_file()
         world.assert_recovers(&model).await;
         assert!(world.bucket_manifest().generation > outdated.generation);
 
-        modify_object(&world, &manifest_key(3), |bytes| *bytes = outdated.encode());
+        modify_object(world, &manifest_key(3), |bytes| *bytes = outdated.encode());
         world.delete_local_file(MANIFEST_COPY_FILE);
         world.sim.disk().delete(log_file(unlisted[0].base)).unwrap();
         world.assert_recovers(&model).await;
@@ -253,8 +244,7 @@ fn a_manifest_from_before_a_rebuild_does_not_lose_the_object_of_a_missing_file()
 #[test]
 fn a_rebuilt_bucket_manifest_keeps_the_objects_that_follow_a_missing_or_damaged_one() {
     for (object, missing) in [(0, None), (1, Some(FileKind::Log)), (1, Some(FileKind::Index))] {
-        let world = TestWorld::without_eviction();
-        world.sim.run(async {
+        TestWorld::without_eviction().run(async |world| {
             let model = world.create_closed_log_with_published_segments().await;
             let listed = world.bucket_manifest().segments;
             match missing {
@@ -271,8 +261,7 @@ fn a_rebuilt_bucket_manifest_keeps_the_objects_that_follow_a_missing_or_damaged_
 #[test]
 fn an_outdated_manifest_copy_does_not_shorten_a_segment_in_the_new_manifest() {
     for is_last_file_lost in [false, true] {
-        let world = TestWorld::without_eviction();
-        world.sim.run(async {
+        TestWorld::without_eviction().run(async |world| {
             let model = world.create_closed_log_with_published_segments().await;
             let mut older = world.add_truncated_upload_of_first_segment();
             older.segments.truncate(1);
