@@ -63,20 +63,25 @@ pub struct Position {
 }
 
 impl AdmittedBatch {
+    #[inline]
+    fn new(admitted: Admitted, bytes: Bytes, scratch_pool: Option<Scratch>) -> Self {
+        AdmittedBatch {
+            admitted,
+            bytes,
+            scratch_pool,
+            is_stamped: false,
+            required_incarnation_and_offset: None,
+            run: None,
+            truncation_watch: None,
+        }
+    }
+
     /// Verifies that `bytes` is exactly one batch, checking the layout, the counts, the reserved
     /// zeros and both checksums in one pass (message-batches.md). An error names the invalid field
     /// and its position.
     pub fn admit(bytes: Bytes) -> Result<Self, FormatError> {
         let admitted = admit_with(&bytes, Vec::new())?;
-        Ok(AdmittedBatch {
-            admitted,
-            bytes,
-            scratch_pool: None,
-            is_stamped: false,
-            required_incarnation_and_offset: None,
-            run: None,
-            truncation_watch: None,
-        })
+        Ok(AdmittedBatch::new(admitted, bytes, None))
     }
 
     /// Like [`AdmittedBatch::admit`], but uses a buffer from `scratch`. The buffer is returned to
@@ -86,16 +91,7 @@ impl AdmittedBatch {
             return AdmittedBatch::admit(bytes);
         }
         let admitted = admit_with(&bytes, scratch.take_checksum_buffer())?;
-        let scratch = Some(scratch.clone());
-        Ok(AdmittedBatch {
-            admitted,
-            bytes,
-            scratch_pool: scratch,
-            is_stamped: false,
-            required_incarnation_and_offset: None,
-            run: None,
-            truncation_watch: None,
-        })
+        Ok(AdmittedBatch::new(admitted, bytes, Some(scratch.clone())))
     }
 
     /// Encodes `messages` as one batch, hashing each only once. It uses `scratch` like
@@ -111,15 +107,7 @@ impl AdmittedBatch {
         )?;
         let bytes = scratch.share_batch(bytes);
         let scratch = Admitted::needs_scratch(&bytes).then(|| scratch.clone());
-        Ok(AdmittedBatch {
-            admitted,
-            bytes,
-            scratch_pool: scratch,
-            is_stamped: false,
-            required_incarnation_and_offset: None,
-            run: None,
-            truncation_watch: None,
-        })
+        Ok(AdmittedBatch::new(admitted, bytes, scratch))
     }
 
     /// The batch's bytes as they were admitted, without the offset and timestamp that the log

@@ -210,14 +210,9 @@ pub(crate) struct BatchesToReplay {
 /// 2. Open the partitions. They take appends at once, without the journal.
 /// 3. When [`JournalStats::replays`] is 0 on every shard, remove the old files.
 /// 4. [`Journal::create`] the new file and [`Journal::start`].
+#[derive(Clone)]
 pub struct Journal<P: Platform> {
     core: Rc<JournalCore<P>>,
-}
-
-impl<P: Platform> Clone for Journal<P> {
-    fn clone(&self) -> Self {
-        Journal { core: Rc::clone(&self.core) }
-    }
 }
 
 struct JournalCore<P: Platform> {

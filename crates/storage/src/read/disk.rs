@@ -255,7 +255,7 @@ fn should_end_poll<P: Platform>(
     }
     // While reads queue, learning the next batch's length would cost a wait, and its window would
     // occupy the cache until the reader's next poll. The last batch serves as an estimate instead.
-    if len.is_none() && cursor.source.view.shared.has_read_backlog() {
+    if len.is_none() && cursor.source.view.shared.is_read_queue_saturated() {
         selection.stop_unless_next_batch_fits(Some(last_batch_bytes));
     }
     selection.stop_unless_next_batch_fits(len)

@@ -263,7 +263,7 @@ impl<P: Platform> SegmentSource<P> {
     /// for each of its windows in turn and holds the earlier ones meanwhile, so they are larger.
     fn consumed_window_bytes_max(&self) -> u64 {
         let shared = &self.view.shared;
-        match shared.has_read_backlog() {
+        match shared.is_read_queue_saturated() {
             true => {
                 shared.limits().read_bytes.saturating_mul(2).min(shared.max_read_bytes()) as u64
             }

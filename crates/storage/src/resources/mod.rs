@@ -53,20 +53,13 @@ pub(crate) type FileOf<P> = <<P as Platform>::Disk as Disk>::File;
 type TailCacheOf<P> = RefCell<TailCache<BytesOf<P>>>;
 
 /// The resources shared by the partitions of a shard. There is one per shard, and clones are cheap.
+#[derive(Clone)]
 pub struct Shared<P: Platform> {
     inner: Rc<SharedInner<P>>,
     /// The I/O scheduler for the device of the partition that uses this handle.
     scheduler: Rc<Scheduler<P>>,
     /// The observer of the partition that uses this handle.
     pub(crate) observer: Option<Rc<dyn Observer>>,
-}
-
-impl<P: Platform> Clone for Shared<P> {
-    fn clone(&self) -> Self {
-        let inner = Rc::clone(&self.inner);
-        let scheduler = Rc::clone(&self.scheduler);
-        Shared { inner, scheduler, observer: self.observer.clone() }
-    }
 }
 
 struct SharedInner<P: Platform> {
@@ -388,11 +381,6 @@ impl<P: Platform> Shared<P> {
         self.inner.cache.borrow().bytes_per_reader() as u64
     }
 
-    /// Whether so many reads are queued for the device that nothing is read ahead.
-    pub(crate) fn has_read_backlog(&self) -> bool {
-        self.is_read_queue_saturated()
-    }
-
     /// Records that a poll was served from a partition's cached tail.
     pub(crate) fn record_tail_read(&self) {
         let mut cache = self.inner.cache.borrow_mut();
@@ -628,13 +616,7 @@ impl<P: Platform> PartitionResources<P> {
     /// be deleted. A file's disk space is freed only after its last read has completed and the file
     /// is closed.
     pub(crate) fn stop_caching_segments_below(&self, first: u64) {
-        if let Some(kept) = self
-            .shared
-            .inner
-            .first_segment_by_partition_instance
-            .borrow_mut()
-            .get_mut(&self.instance_id)
-        {
+        if let Some(kept) = self.first_segments().borrow_mut().get_mut(&self.instance_id) {
             *kept = first;
         }
         self.drop_caches_of_segments_below(first);
@@ -643,14 +625,7 @@ impl<P: Platform> PartitionResources<P> {
     /// Releases all cached resources of this instance, and stops caching new ones. Each file closes
     /// after its last read.
     pub(crate) fn release_cached_resources(&self) {
-        if self
-            .shared
-            .inner
-            .first_segment_by_partition_instance
-            .borrow_mut()
-            .remove(&self.instance_id)
-            .is_some()
-        {
+        if self.first_segments().borrow_mut().remove(&self.instance_id).is_some() {
             if self.is_counted_as_poisoned.get() {
                 self.shared.inner.poisoned_partitions.update(|count| count - 1);
             }
@@ -670,13 +645,12 @@ impl<P: Platform> PartitionResources<P> {
         drop(windows);
     }
 
+    fn first_segments(&self) -> &RefCell<HashMap<u64, u64>> {
+        &self.shared.inner.first_segment_by_partition_instance
+    }
+
     fn may_cache(&self, segment: u64) -> bool {
-        self.shared
-            .inner
-            .first_segment_by_partition_instance
-            .borrow()
-            .get(&self.instance_id)
-            .is_some_and(|first| segment >= *first)
+        self.first_segments().borrow().get(&self.instance_id).is_some_and(|first| segment >= *first)
     }
 }
 

@@ -96,11 +96,6 @@ impl Ownership {
             && !self.restrictions.is_restored_backup()
     }
 
-    /// Makes every shard evict its published segments, as after an append that found the disk full.
-    pub fn report_low_space(&self, now_us: u64) {
-        self.pressure.request_eviction(now_us);
-    }
-
     /// Reports the free disk space. Published segments are evicted if it is low, and active
     /// segments are also sealed if they occupy more than is free.
     pub fn report_space(&self, free_bytes: u64, disk_bytes: u64, now_us: u64) {

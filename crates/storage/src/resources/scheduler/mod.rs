@@ -206,7 +206,7 @@ impl<P: Platform> Shared<P> {
     }
 
     /// True if enough reads wait to keep the device busy without reading further ahead.
-    pub(super) fn is_read_queue_saturated(&self) -> bool {
+    pub(crate) fn is_read_queue_saturated(&self) -> bool {
         let queue = self.scheduler.queue.borrow();
         queue.queued_poll_read_bytes
             >= self
