@@ -145,20 +145,12 @@ impl<S: SharedBytes> BufferCache<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resources::read_window::WindowBounds;
     use crate::resources::tail_cache::Chunk;
 
     type TestCache = BufferCache<Rc<[u8]>>;
 
     fn unread_window(from: u64, blocks: u64) -> Rc<ReadWindow<Rc<[u8]>>> {
-        Rc::new(ReadWindow::new(
-            WindowBounds {
-                start_position: from,
-                end_position: from + blocks * 4096,
-                ends_at_batch_boundary: true,
-            },
-            u64::MAX,
-        ))
+        ReadWindow::unread(from, from + blocks * 4096)
     }
 
     fn cache_one_block_chunk(cache: &mut TestCache, tail_cache: &Rc<RefCell<TailCache<Rc<[u8]>>>>) {

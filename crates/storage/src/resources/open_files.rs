@@ -204,7 +204,8 @@ impl Drop for HandlePermit {
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
-    use std::task::{Context, Poll, Waker};
+
+    use futures_util::FutureExt;
 
     use super::*;
 
@@ -242,27 +243,25 @@ mod tests {
         fake
     }
 
-    fn poll_once<T>(future: std::pin::Pin<&mut impl Future<Output = T>>) -> Option<T> {
-        match future.poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(value) => Some(value),
-            Poll::Pending => None,
-        }
+    fn open_fake_holder(limiter: &Rc<WriteHandleLimiter>) -> Rc<FakeHolder> {
+        register_fake_holder(limiter, limiter.issue_permit_ignoring_limit())
     }
 
     #[test]
     fn requesting_a_permit_at_the_limit_closes_the_oldest_idle_handle() {
         let active_files = WriteHandleLimiter::new(2);
-        let first = register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
-        let second =
-            register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
+        let first = open_fake_holder(&active_files);
+        let second = open_fake_holder(&active_files);
         first.is_handle_in_use.set(true);
-        let got = poll_once(pin!(active_files.acquire_permit()))
+        let got = active_files
+            .acquire_permit()
+            .now_or_never()
             .expect("the idle holder released its permit");
         assert!(first.permit.borrow().is_some() && second.permit.borrow().is_none());
         let third = register_fake_holder(&active_files, got);
         third.is_handle_in_use.set(true);
         let mut wanted = pin!(active_files.acquire_permit());
-        assert!(poll_once(wanted.as_mut()).is_none(), "both are busy");
+        assert!(wanted.as_mut().now_or_never().is_none(), "both are busy");
         assert!(active_files.needs_more_handles_closed());
         first.is_handle_in_use.set(false);
         assert!(
@@ -271,7 +270,7 @@ mod tests {
             "only one scan is scheduled at a time"
         );
         active_files.run_idle_handle_scan();
-        let got = poll_once(wanted).expect("the first holder has become idle");
+        let got = wanted.now_or_never().expect("the first holder has become idle");
         assert_eq!(
             (active_files.open_handle_count(), active_files.needs_more_handles_closed()),
             (2, false)
@@ -286,36 +285,40 @@ mod tests {
         let only = active_files.issue_permit_ignoring_limit();
         let mut cancelled = Box::pin(active_files.acquire_permit());
         let mut remaining = pin!(active_files.acquire_permit());
-        assert!(poll_once(cancelled.as_mut()).is_none() && poll_once(remaining.as_mut()).is_none());
+        assert!(
+            cancelled.as_mut().now_or_never().is_none()
+                && remaining.as_mut().now_or_never().is_none()
+        );
         drop(cancelled);
         drop(only);
-        assert!(poll_once(remaining).is_some());
+        assert!(remaining.now_or_never().is_some());
         assert_eq!(active_files.open_handle_count(), 0);
     }
 
     #[test]
     fn no_permit_is_granted_until_the_open_handle_count_is_below_the_limit() {
         let active_files = WriteHandleLimiter::new(1);
-        let opened =
-            register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
+        let opened = open_fake_holder(&active_files);
         let above = active_files.issue_permit_ignoring_limit();
         let mut wanted = pin!(active_files.acquire_permit());
         opened.is_handle_in_use.set(true);
-        assert!(poll_once(wanted.as_mut()).is_none());
+        assert!(wanted.as_mut().now_or_never().is_none());
         drop(above);
-        assert!(poll_once(wanted.as_mut()).is_none(), "one permit is in use, which is the limit");
+        assert!(
+            wanted.as_mut().now_or_never().is_none(),
+            "one permit is in use, which is the limit"
+        );
         opened.is_handle_in_use.set(false);
         active_files.close_surplus_handles();
-        assert!(poll_once(wanted).is_some());
+        assert!(wanted.now_or_never().is_some());
     }
 
     #[test]
     fn closing_an_idle_handle_completes_even_with_more_handles_open_than_the_limit() {
         let active_files = WriteHandleLimiter::new(1);
-        let holder =
-            register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
+        let holder = open_fake_holder(&active_files);
         let _above = active_files.issue_permit_ignoring_limit();
-        assert_eq!(poll_once(pin!(active_files.try_close_one_idle_handle())), Some(true));
+        assert_eq!(active_files.try_close_one_idle_handle().now_or_never(), Some(true));
         assert_eq!((active_files.open_handle_count(), holder.permit.borrow().is_none()), (1, true));
     }
 
@@ -323,13 +326,12 @@ mod tests {
     fn closing_an_idle_handle_frees_its_permit_or_returns_false_if_none_is_open() {
         let active_files = WriteHandleLimiter::new(9);
         assert_eq!(
-            poll_once(pin!(active_files.try_close_one_idle_handle())),
+            active_files.try_close_one_idle_handle().now_or_never(),
             Some(false),
             "there is none"
         );
-        let holder =
-            register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
-        assert_eq!(poll_once(pin!(active_files.try_close_one_idle_handle())), Some(true));
+        let holder = open_fake_holder(&active_files);
+        assert_eq!(active_files.try_close_one_idle_handle().now_or_never(), Some(true));
         assert_eq!((active_files.open_handle_count(), holder.permit.borrow().is_none()), (0, true));
     }
 }

@@ -153,6 +153,15 @@ impl<S> Drop for WakeReadersOnDrop<'_, S> {
 }
 
 #[cfg(test)]
+impl ReadWindow<Rc<[u8]>> {
+    /// An unread window of a sealed segment.
+    pub(super) fn unread(start_position: u64, end_position: u64) -> Rc<Self> {
+        let bounds = WindowBounds { start_position, end_position, ends_at_batch_boundary: true };
+        Rc::new(ReadWindow::new(bounds, u64::MAX))
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -186,29 +186,10 @@ impl<S: SharedBytes> WindowCache<S> {
 
 #[cfg(test)]
 mod tests {
+    use super::WindowUsageState::{Consumed, ReadAhead};
     use super::*;
-    use crate::resources::read_window::WindowBounds;
 
     type TestWindowCache = WindowCache<Rc<[u8]>>;
-
-    fn insert_window(
-        windows: &mut TestWindowCache,
-        instance: u64,
-        from: u64,
-        to: u64,
-        is_consumed: bool,
-    ) {
-        let window = Rc::new(ReadWindow::new(
-            WindowBounds { start_position: from, end_position: to, ends_at_batch_boundary: true },
-            u64::MAX,
-        ));
-        windows.insert(
-            instance,
-            0,
-            &window,
-            if is_consumed { WindowUsageState::Consumed } else { WindowUsageState::ReadAhead },
-        );
-    }
 
     fn evict_and_get_start(windows: &mut TestWindowCache) -> Option<u64> {
         windows.evict().map(|window| window.bounds.start_position)
@@ -217,9 +198,9 @@ mod tests {
     #[test]
     fn a_lookup_returns_the_nearest_window_that_contains_the_position() {
         let mut windows = TestWindowCache::new();
-        insert_window(&mut windows, 1, 0, 100_000, true);
-        insert_window(&mut windows, 1, 10_000, 20_000, true);
-        insert_window(&mut windows, 2, 0, 5_000, true);
+        windows.insert(1, 0, &ReadWindow::unread(0, 100_000), Consumed);
+        windows.insert(1, 0, &ReadWindow::unread(10_000, 20_000), Consumed);
+        windows.insert(2, 0, &ReadWindow::unread(0, 5_000), Consumed);
         // (partition instance, position, expected start of the window)
         for (instance, position, from) in [
             (1, 0, Some(0)),
@@ -242,7 +223,9 @@ mod tests {
     #[test]
     fn consumed_windows_are_evicted_first_then_read_ahead_then_those_in_use() {
         let mut windows = TestWindowCache::new();
-        (0..5).for_each(|n| insert_window(&mut windows, 1, n << 12, (n + 1) << 12, n >= 3));
+        for (n, state) in (0..).zip([ReadAhead, ReadAhead, ReadAhead, Consumed, Consumed]) {
+            windows.insert(1, 0, &ReadWindow::unread(n << 12, (n + 1) << 12), state);
+        }
         let first = Rc::clone(windows.window_containing(1, 0, 0).unwrap());
         windows.touch(1, 0, &first, WindowUsageState::InUse);
         assert_eq!(windows.bytes_by_usage_state, [8_192, 8_192, 4_096]);
@@ -256,33 +239,21 @@ mod tests {
     #[test]
     fn a_read_ahead_window_counts_as_consumed_once_its_reader_is_idle() {
         let mut windows = TestWindowCache::new();
-        insert_window(&mut windows, 9, 0, 4_096, false);
+        windows.insert(9, 0, &ReadWindow::unread(0, 4_096), ReadAhead);
         windows.advance_clock(READER_IDLE_AFTER_TICKS);
-        assert_eq!(
-            windows.bytes_in_state(WindowUsageState::Consumed),
-            0,
-            "the reader is not idle yet"
-        );
+        assert_eq!(windows.bytes_in_state(Consumed), 0, "the reader is not idle yet");
         windows.advance_clock(READER_IDLE_AFTER_TICKS + 1);
-        assert_eq!(windows.bytes_in_state(WindowUsageState::Consumed), 4_096, "the reader is idle");
+        assert_eq!(windows.bytes_in_state(Consumed), 4_096, "the reader is idle");
     }
 
     #[test]
     fn insert_replaces_a_window_at_the_same_position_and_trim_spares_other_partitions() {
         let mut windows = TestWindowCache::new();
-        let bounds =
-            WindowBounds { start_position: 0, end_position: 4_096, ends_at_batch_boundary: true };
         for (instance, segment) in [(1, 0), (1, 10), (1, 20), (2, 0)] {
-            windows.insert(
-                instance,
-                segment,
-                &Rc::new(ReadWindow::new(bounds, u64::MAX)),
-                WindowUsageState::ReadAhead,
-            );
+            windows.insert(instance, segment, &ReadWindow::unread(0, 4_096), ReadAhead);
         }
-        let again =
-            Rc::new(ReadWindow::new(WindowBounds { end_position: 8_192, ..bounds }, u64::MAX));
-        let before = windows.insert(2, 0, &again, WindowUsageState::Consumed).unwrap();
+        let again = ReadWindow::unread(0, 8_192);
+        let before = windows.insert(2, 0, &again, Consumed).unwrap();
         assert_eq!(
             (before.bounds.end_position, windows.memory_bytes()),
             (4_096, 3 * 4_096 + 8_192)
@@ -295,9 +266,6 @@ mod tests {
         );
         assert_eq!(windows.remove_segments_below(1, u64::MAX).len(), 1);
         assert!(windows.remove(2, 0, &again).is_some());
-        assert_eq!(
-            (windows.memory_bytes(), windows.bytes_in_state(WindowUsageState::ReadAhead)),
-            (0, 0)
-        );
+        assert_eq!((windows.memory_bytes(), windows.bytes_in_state(ReadAhead)), (0, 0));
     }
 }

@@ -107,7 +107,7 @@ mod tests {
     use std::path::Path;
 
     use corelog_io::sim::Sim;
-    use corelog_io::{Buf, Disk, IoOp, Open, Platform};
+    use corelog_io::{Disk, IoOp, Open};
 
     use super::*;
 
@@ -144,46 +144,27 @@ mod tests {
         assert!(builder.index.entries().len() <= 2, "{:?}", builder.index);
     }
 
-    async fn load_from_path<D: Disk>(disk: &D, path: &Path, step: u64) -> Option<SparseIndex> {
-        load(disk.open(path, Open::default()).await, step).await
+    const PATH: &str = "/0.index";
+
+    async fn load_index(sim: &Sim, step: u64) -> SparseIndex {
+        load(sim.disk().open(Path::new(PATH), Open::default()).await, step).await.unwrap()
     }
 
-    /// Creates an index file with the given bytes. If `padded` is set, it is padded to whole
-    /// blocks.
-    async fn write_index_file<D: Disk>(
-        disk: &D,
-        path: &Path,
-        mut all: Vec<u8>,
-        padded: bool,
-    ) -> D::File {
-        let len = all.len();
-        all.resize(len.next_multiple_of(BLOCK), 0);
-        let options = Open { create_new: true, write: true, ..Open::default() };
-        let file = disk.open(path, options).await.unwrap();
-        let mut buf = disk.alloc(all.len()).unwrap();
-        buf.as_mut().copy_from_slice(&all);
-        file.write_at(buf.freeze(all.len()), 0).await.unwrap();
-        if !padded {
-            file.set_len(len as u64).await.unwrap();
-        }
-        file
+    /// Encodes `count` entries for batches of `batch_len` bytes.
+    fn evenly_spaced_entries(count: u64, batch_len: u64) -> Vec<u8> {
+        encode_entries((0..count).map(|n| (n, n * batch_len)))
     }
 
     #[test]
     fn an_index_file_larger_than_one_read_is_loaded_completely() {
         let sim = Sim::new(1);
         let count = (2 * READ_CHUNK_BYTES / INDEX_ENTRY_LEN + 5) as u64;
-        let disk = sim.platform().disk().clone();
-        let path = Path::new("/0.index");
         sim.run(async {
-            assert_eq!(
-                load_from_path(&disk, path, 4096).await,
-                Some(SparseIndex::default()),
-                "none"
-            );
-            write_index_file(&disk, path, encode_entries((0..count).map(|n| (n, n * 5_000))), true)
-                .await;
-            let index = load_from_path(&disk, path, 64 << 10).await.unwrap();
+            assert_eq!(load_index(&sim, 4096).await, SparseIndex::default(), "none");
+            let mut padded = evenly_spaced_entries(count, 5_000);
+            padded.resize(padded.len().next_multiple_of(BLOCK), 0);
+            sim.disk().put(PATH, &padded).unwrap();
+            let index = load_index(&sim, 64 << 10).await;
             let last = index.entries().last().unwrap();
             assert!(last.position > (count - 20) * 5_000, "{last:?}");
             assert!(index.entries().len() as u64 <= count * 5_000 / (64 << 10) + 1);
@@ -193,13 +174,10 @@ mod tests {
     #[test]
     fn a_small_index_file_is_loaded_with_a_small_read() {
         let sim = Sim::new(2);
-        let disk = sim.platform().disk().clone();
-        let path = Path::new("/0.index");
         sim.run(async {
-            write_index_file(&disk, path, encode_entries((0..200).map(|n| (n, n * 5_000))), false)
-                .await;
+            sim.disk().put(PATH, &evenly_spaced_entries(200, 5_000)).unwrap();
             let before = sim.disk().bytes(IoOp::Read);
-            assert_eq!(load_from_path(&disk, path, 4096).await.unwrap().entries().len(), 200);
+            assert_eq!(load_index(&sim, 4096).await.entries().len(), 200);
             assert_eq!(sim.disk().bytes(IoOp::Read) - before, 8192);
         });
     }
@@ -210,24 +188,18 @@ mod tests {
     fn an_index_saved_after_loading_reloads_identically() {
         for step in [100, 1_000, 64 << 10] {
             let sim = Sim::new(3);
-            let disk = sim.platform().disk().clone();
-            let path = Path::new("/0.index");
             sim.run(async {
-                let file = write_index_file(
-                    &disk,
-                    path,
-                    encode_entries((0..400).map(|n| (n, n * 500))),
-                    false,
-                )
-                .await;
-                let mut index = load_from_path(&disk, path, step).await.unwrap();
+                sim.disk().put(PATH, &evenly_spaced_entries(400, 500)).unwrap();
+                let options = Open { write: true, ..Open::default() };
+                let file = sim.disk().open(Path::new(PATH), options).await.unwrap();
+                let mut index = load_index(&sim, step).await;
                 assert_eq!(index.has_unsaved_changes(), step > 500, "{step}: some were left out");
                 let entry = IndexEntry { base_offset: 400, base_timestamp: 9, position: 1 << 20 };
                 index.record_batch(entry, step);
-                let write = index.prepare_write(|len| disk.alloc(len)).unwrap();
+                let write = index.prepare_write(|len| sim.disk().alloc(len)).unwrap();
                 index.mark_saved(write.write_to(&file).await.unwrap().total_entries);
                 assert!(!index.has_unsaved_changes());
-                assert_eq!(load_from_path(&disk, path, step).await.unwrap(), index, "{step}");
+                assert_eq!(load_index(&sim, step).await, index, "{step}");
             });
         }
     }
