@@ -63,6 +63,7 @@ fn damage_in_a_large_batch_loses_only_that_batch() {
 
 #[test]
 fn a_read_error_does_not_make_recovery_truncate_the_large_batch_after_a_damaged_one() {
+    let mut failed_startups = 0;
     for nth in 1.. {
         let sim = Sim::new(1);
         let mut sizes = [LARGE; 5];
@@ -73,12 +74,16 @@ fn a_read_error_does_not_make_recovery_truncate_the_large_batch_after_a_damaged_
         let fault = sim.disk().inject(fault.from_nth(nth));
         let opened = TestShard::try_open(&sim, ShardSetup::new(1), models.clone());
         if sim.disk().hits(fault) == 0 {
-            return assert!(nth > 5);
+            return assert!(
+                nth > 5 && failed_startups > 0,
+                "{nth} reads, {failed_startups} failed"
+            );
         }
         let shard = opened.unwrap_or_else(|error| {
             // A failed startup names the cause, and leaves the batches for the next one.
             let Some(corelog_storage::OpenError::Io(error)) = error else { panic!("{error:?}") };
             assert_eq!((error.op, error.source.raw_os_error()), (IoOp::Read, Some(errno::EIO)));
+            failed_startups += 1;
             sim.disk().process_kill(nth);
             let shard = TestShard::try_open(&sim, ShardSetup::new(1), models).unwrap();
             assert_one_batch_lost(&sim, &shard, 0, 0);
@@ -115,12 +120,12 @@ fn two_damaged_batches_cause_truncation_and_a_journal_replay() {
     for second in [2, 4] {
         let sim = Sim::new(1);
         let shard = restart_with_damage(&sim, &[LARGE, LARGE, SMALL, SMALL, LARGE], &[0, second]);
-        assert_eq!(shard.replayed_batch_counts(), vec![2]);
+        assert_eq!(shard.replayed_batch_counts(), [2]);
         assert!(shard.open_reports[0].altered.is_some());
     }
 }
 
-/// Injects `fault` at each disk operation of the startup in turn, ends the run with `crash`, and
+/// Injects `fault` at each disk operation of the startup in turn, ends the run with a crash, and
 /// checks that the next startup loses nothing.
 fn assert_restore_from_journal_survives_fault(fault: &Fault, is_power_cut: bool) {
     for nth in 1.. {

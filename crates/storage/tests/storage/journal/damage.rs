@@ -160,7 +160,7 @@ fn journal_corruption_is_harmless_if_the_segment_has_a_copy() {
     let byte = shard.last_payload_byte_position(0, 1);
     let shard = restart_with_bit_flip(&sim, shard, byte);
     assert_eq!(shard.recovered_journal.damaged_batches, 1);
-    assert_eq!(shard.replayed_batch_counts(), vec![0, 3]);
+    assert_eq!(shard.replayed_batch_counts(), [0, 3]);
     assert!(shard.open_reports.iter().all(|report| report.damage.is_empty() && !report.read_only));
     shard.assert_all_partitions_match_models();
 }
@@ -203,7 +203,7 @@ fn journal_corruption_without_a_copy_is_reported_and_offsets_are_not_reused() {
         assert_eq!(shard.recovered_journal.damaged_batches, 1);
         let gap = OpenDamage::JournaledBatches { start: lost, end: lost + 1 };
         assert!(shard.open_reports[0].damage.contains(&gap), "{:?}", shard.open_reports[0]);
-        assert_eq!(shard.replayed_batch_counts(), vec![2, 4]);
+        assert_eq!(shard.replayed_batch_counts(), [2, 4]);
         assert!(!shard.open_reports[0].read_only);
         assert!(sim.disk().exists(format!("/p0/{:020}.log", lost + 1)), "a new segment");
         // Check first with the old journal, then with a new one.

@@ -39,7 +39,7 @@ fn a_crash_during_upload_eviction_or_trim_loses_nothing_and_the_work_resumes() {
             let segments = world.bucket_manifest().segments.len();
             assert_eq!(segments, if stored.log_start == 0 { 2 } else { 1 }, "step {steps}");
             assert_eq!(world.object_count(), 2 * segments, "step {steps}");
-            assert_eq!(segment_offsets(&world.sim), vec![12], "step {steps}");
+            assert_eq!(segment_offsets(&world.sim), [12], "step {steps}");
             node.assert_serves(&model).await;
         });
         if ended.is_some() && is_power_cut {

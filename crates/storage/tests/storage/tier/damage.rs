@@ -220,7 +220,7 @@ fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
         world.claim_bucket(&node).await.unwrap();
         world.sleep_secs(60).await;
         assert_eq!((world.bucket_manifest(), world.object_count()), (before, 4));
-        assert_eq!(segment_offsets(&world.sim), vec![0, 20]);
+        assert_eq!(segment_offsets(&world.sim), [0, 20]);
         assert_eq!(node.tier_stats().failing_partitions, 1);
         assert_eq!(node.tier_stats().diverged_partitions, 1);
         // The bucket also stays unchanged after a local trim past the bucket's offsets.
@@ -283,7 +283,7 @@ fn a_gap_after_the_last_published_segment_does_not_stop_the_uploads() {
         node.log.close().await.unwrap();
         world.clear_store_faults();
         let node = world.start_node_and_wait(5).await;
-        assert_eq!(segment_offsets(&world.sim), vec![20]);
+        assert_eq!(segment_offsets(&world.sim), [20]);
         assert_eq!(offset_ranges_reported_corrupt(&node).await, vec![(10, 12)]);
     });
 }

@@ -173,7 +173,7 @@ fn a_segment_with_an_unreadable_block_is_uploaded_once_exactly_that_loss_is_acce
             world.sim.disk().lift(second);
             world.sleep_secs(60).await;
             assert_eq!(world.bucket_manifest().end(), 50);
-            assert_eq!(segment_offsets(&world.sim), vec![50]);
+            assert_eq!(segment_offsets(&world.sim), [50]);
             for offset in [20, 30] {
                 let polled = poll_one(&node.log, From::Offset(offset)).await;
                 assert_eq!(polled.next_offset, offset + 1);

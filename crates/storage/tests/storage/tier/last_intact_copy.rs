@@ -44,7 +44,7 @@ fn a_restored_segment_file_is_served_at_once_and_replaces_its_lost_object() {
             assert_eq!(served_offsets(&node).await, Vec::from_iter(0..30));
             world.sleep_secs(10).await;
             assert_eq!(world.read_object(&world.object_key(1, FileKind::Log)), bytes);
-            assert_eq!(segment_offsets(&world.sim), vec![30]);
+            assert_eq!(segment_offsets(&world.sim), [30]);
             assert_eq!(node.tier_stats().damaged_objects, 0);
         });
     }
@@ -61,7 +61,7 @@ fn a_file_left_by_eviction_stays_until_its_object_is_verified() {
         assert_eq!(segment_offsets(&world.sim), [10, 30]);
         world.clear_store_faults();
         world.sleep_secs(20).await;
-        assert_eq!(segment_offsets(&world.sim), vec![30]);
+        assert_eq!(segment_offsets(&world.sim), [30]);
         assert_eq!(node.tier_stats().uploaded_segments, 0);
     });
 }
@@ -75,7 +75,7 @@ fn a_file_from_a_diverged_log_is_kept_but_not_served() {
         let node = world.start_node().await;
         assert_eq!(served_offsets(&node).await, Vec::from_iter((0..10).chain(20..30)));
         world.sleep_secs(10).await;
-        assert_eq!(segment_offsets(&world.sim), vec![10, 30]);
+        assert_eq!(segment_offsets(&world.sim), [10, 30]);
         assert_eq!(node.tier_stats().damaged_objects, 1);
     });
 }
@@ -113,7 +113,7 @@ fn eviction_does_not_change_the_readable_offsets_of_a_damaged_segment_without_an
         world.config.local_bytes = 0;
         world.sim.run(async {
             let node = world.start_node_and_wait(10).await;
-            assert_eq!(segment_offsets(&world.sim), vec![80]);
+            assert_eq!(segment_offsets(&world.sim), [80]);
             assert_eq!(served_offsets(&node).await, expected);
             assert_eq!(node.tier_stats().damaged_objects, 1, "eviction does not forget the damage");
         });
@@ -151,7 +151,7 @@ fn a_segment_file_that_was_empty_when_uploaded_can_be_restored() {
             let returned = other.unwrap_or(disk.contents(log_file(10)).unwrap().into());
             disk.put(log_file(10), &[]).unwrap();
             let node = world.start_node_and_wait(10).await;
-            assert_eq!(segment_offsets(&world.sim), vec![30]);
+            assert_eq!(segment_offsets(&world.sim), [30]);
             assert_eq!(served_offsets(&node).await.len(), 20);
             node.log.close().await.unwrap();
             disk.put(log_file(10), &returned).unwrap();
@@ -285,7 +285,7 @@ fn a_restored_file_that_overlaps_adjacent_segments_is_kept_but_not_served() {
         let assert_refused = async |bytes: &[u8]| {
             disk.put(log_file(10), bytes).unwrap();
             assert_eq!(served_offsets_and_damage_after_restart(world).await.0.len(), 30);
-            assert_eq!(segment_offsets(&world.sim), vec![10, 40]);
+            assert_eq!(segment_offsets(&world.sim), [10, 40]);
         };
         for other in [file(before, 10), file(after, 10), file(own, 11)] {
             assert_refused(&other).await;

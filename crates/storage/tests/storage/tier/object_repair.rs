@@ -33,7 +33,7 @@ fn a_damaged_object_is_uploaded_again_before_its_file_is_evicted() {
             is_file_damaged.then(|| world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap());
             world.append_segment(&node, &mut model, 5, 1_000).await;
             world.sleep_secs(30).await;
-            assert_eq!(segment_offsets(&world.sim), vec![10, 20, 30, 40]);
+            assert_eq!(segment_offsets(&world.sim), [10, 20, 30, 40]);
             assert_eq!(world.object_count(), 8);
             assert_eq!(node.tier_stats().repaired_objects, 1);
             assert_eq!(node.tier_stats().damaged_objects, 0);

@@ -182,7 +182,7 @@ fn a_repair_is_abandoned_when_its_segment_is_trimmed() {
         world.sleep_secs(1).await;
         node.log.trim(10).await.unwrap();
         world.sleep_secs(20).await;
-        assert_eq!(segment_offsets(&world.sim), vec![10, 20, 30]);
+        assert_eq!(segment_offsets(&world.sim), [10, 20, 30]);
         assert_eq!(node.shared.damaged_segments(), 0);
         assert!(!world.sim.disk().exists(partition_file("repair.tmp")));
     });

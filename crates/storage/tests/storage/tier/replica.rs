@@ -35,7 +35,7 @@ async fn assert_whole_log_is_in_bucket(world: &TestWorld, node: &TestNode, case:
     let end = node.log.bounds().end;
     assert_eq!(manifest.start, 0, "{case}");
     assert_eq!(manifest.end(), end, "{case}");
-    assert_eq!(segment_offsets(&world.sim), vec![end], "{case}");
+    assert_eq!(segment_offsets(&world.sim), [end], "{case}");
     assert_eq!(node.log.bounds().start, 0, "{case}");
     assert_eq!(missing_offset_ranges(&node.log).await, vec![], "{case}");
     assert!(manifest.segments.iter().all(|segment| !segment.is_damaged), "{case}");
@@ -97,7 +97,7 @@ fn gaps_in_evicted_segments_count_as_missing_messages_until_a_peer_has_responded
         node.log = extend_with_missing_offsets(&node.log, 0, 12).await;
         append_segments(world, &node, &[14]).await;
         world.sleep_secs(120).await;
-        assert_eq!(segment_offsets(&world.sim), vec![14]);
+        assert_eq!(segment_offsets(&world.sim), [14]);
         assert_eq!(node.log.stats().missing_messages, 12);
         let damaged = FakePeer(|offset| (offset < 2).then_some(SourceError::Damaged));
         node.log.set_repair_source(Some(Arc::new(damaged)));
@@ -213,7 +213,7 @@ fn a_restarted_replica_reads_its_whole_log_if_the_bucket_has_other_segment_bound
         extend_with_missing_offsets(&node.log, 0, 8).await.close().await.unwrap();
         world.store.with(|objects| *objects = published);
         world.delete_local_file("tier-manifest");
-        assert_eq!(segment_offsets(&world.sim), vec![4, 6, 8]);
+        assert_eq!(segment_offsets(&world.sim), [4, 6, 8]);
         assert_eq!(world.bucket_manifest().segments.len(), 2);
         let log = start_replica_with_visible_end_offset(world, 0).await.log;
         log.set_repair_source(None);
