@@ -68,7 +68,7 @@ fn a_damaged_header_between_index_entries_loses_only_one_batch() {
     for loses_manifests in [false, true] {
         TestWorld::new().run(async |world| {
             // A batch has 4,352 bytes.
-            let (node, model) = world.start_with_segments(2, 100, 2_000).await;
+            let (node, _) = world.start_with_segments(2, 100, 2_000).await;
             node.log.close().await.unwrap();
             world.flip_bit_in_segment_object(0, 3 * 4_352 + 8);
             if loses_manifests {
