@@ -1,5 +1,5 @@
 //! Shared test helpers: a partition on the simulated disk, and a model of its expected contents.
-#![allow(unreachable_pub, reason = "the tests share these items")]
+#![allow(dead_code, unreachable_pub, unused_imports, reason = "each test binary uses its part")]
 
 mod append_history;
 mod damaged_reads;

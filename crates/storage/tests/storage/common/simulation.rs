@@ -1,10 +1,11 @@
 //! Background tasks, faults and crashes in the simulator.
 
 use std::cell::Cell;
+use std::future::poll_fn;
 use std::pin::pin;
+use std::task::Poll;
 
 use corelog_io::sim::FaultId;
-use futures_util::future::{Either, select};
 
 use super::*;
 
@@ -40,10 +41,13 @@ pub async fn with_timeout<T>(
     timeout: Duration,
     work: impl Future<Output = T>,
 ) -> Option<T> {
-    match select(pin!(work), pin!(sim.clock().sleep(timeout))).await {
-        Either::Left((result, _)) => Some(result),
-        Either::Right(_) => None,
-    }
+    let mut work = pin!(work);
+    let mut timeout = pin!(sim.clock().sleep(timeout));
+    poll_fn(|cx| match work.as_mut().poll(cx).map(Some) {
+        Poll::Pending => timeout.as_mut().poll(cx).map(|()| None),
+        ready => ready,
+    })
+    .await
 }
 
 /// Runs `work`, and returns its result and the highest value of `probe` meanwhile.
