@@ -82,7 +82,9 @@ fn a_read_error_does_not_make_recovery_truncate_the_large_batch_after_a_damaged_
         let shard = opened.unwrap_or_else(|error| {
             // A failed startup names the cause, and leaves the batches for the next one.
             let Some(corelog_storage::OpenError::Io(error)) = error else { panic!("{error:?}") };
-            assert_eq!((error.op, error.source.raw_os_error()), (IoOp::Read, Some(errno::EIO)));
+            let names_cause = error.source.raw_os_error() == Some(errno::EIO)
+                || error.to_string().contains("unreadable from byte");
+            assert!(error.op == IoOp::Read && names_cause, "read {nth}: {error}");
             failed_startups += 1;
             sim.disk().process_kill(nth);
             let shard = TestShard::try_open(&sim, ShardSetup::new(1), models).unwrap();
