@@ -74,7 +74,7 @@ impl Log {
     /// Returns the log's start, visible end, end and last timestamp. Appends that have not been
     /// assigned an offset yet are not included; [`Client::flush`] waits for them.
     pub fn bounds(&self) -> Call<LogBounds, ControlError> {
-        self.set_visible(0)
+        self.client.bounds(self.id)
     }
 
     /// Every consumer and group with its stored offset.

@@ -288,9 +288,8 @@ impl Tail {
 
     fn send_request(&mut self) {
         // The bounds are read in call order, and hold no buffer while the tail is not polled.
-        // `set_visible` with 0 changes nothing and returns them.
         if self.initial_log_end.is_none() {
-            let call = self.client.shard_client.set_visible(self.partition, 0);
+            let call = self.client.shard_client.bounds(self.partition);
             self.state = TailState::ReadingBounds(call);
             return;
         }
@@ -524,7 +523,7 @@ impl Tail {
                     self.fail_if_deleted_or_purged()?;
                     match polled {
                         Ok(polled) if let Some(wanted) = self.skipped_offset(&polled) => {
-                            let call = self.client.shard_client.set_visible(self.partition, 0);
+                            let call = self.client.shard_client.bounds(self.partition);
                             self.state =
                                 TailState::CheckingSkip { call, wanted, polled, sent_at: sent };
                         }

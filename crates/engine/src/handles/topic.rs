@@ -407,8 +407,8 @@ impl Topic {
         let known_count = truncations.count();
         let bounds = match has_unawaited_changes() {
             true => self.request(corelog_shard::Client::bounds_after_appends, finish),
-            // This does not wait for the appends of other threads. A visible end of 0 changes nothing.
-            false => self.request(|client, id| client.set_visible(id, 0), finish),
+            // This does not wait for the appends of other threads.
+            false => self.request(corelog_shard::Client::bounds, finish),
         };
         self.pending(async move { bounds.await.inspect(|_| truncations.acknowledge(known_count)) })
     }

@@ -76,6 +76,13 @@ impl Client {
         })
     }
 
+    /// Returns the log's bounds, without waiting for appends in flight.
+    pub fn bounds(&self, id: PartitionId) -> Call<LogBounds, ControlError> {
+        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
+            PartitionOp::Bounds { reply }
+        })
+    }
+
     /// Returns the log's bounds once the partition's earlier appends have completed.
     pub fn bounds_after_appends(&self, id: PartitionId) -> Call<LogBounds, ControlError> {
         self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {

@@ -157,6 +157,10 @@ pub(crate) enum PartitionOp {
         up_to_offset: u64,
         reply: ReplySender<Trimmed, ControlError>,
     },
+    Bounds {
+        reply: ReplySender<LogBounds, ControlError>,
+    },
+    /// Like `Bounds`, but the response follows the earlier appends and trims.
     BoundsAfterAppends {
         reply: ReplySender<LogBounds, ControlError>,
     },
@@ -328,6 +332,7 @@ impl PartitionOp {
             PartitionOp::SetStartOffset { reply, .. }
             | PartitionOp::StoreStartOffset { reply, .. }
             | PartitionOp::SetVisibleEndOffset { reply, .. }
+            | PartitionOp::Bounds { reply }
             | PartitionOp::BoundsAfterAppends { reply }
             | PartitionOp::SetRepairSource { reply, .. } => reply.send(Err(why.into())),
             PartitionOp::ApplyLogChange { change, reply } => {

@@ -520,7 +520,7 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardState<P, L> {
                 partition.set_visible(end);
                 reply.send(Ok(partition.bounds()));
             }),
-            PartitionOp::BoundsAfterAppends { reply } => {
+            PartitionOp::Bounds { reply } | PartitionOp::BoundsAfterAppends { reply } => {
                 catch_panic(|| reply.send(Ok(partition.bounds())))
             }
             PartitionOp::ApplyLogChange { change, reply } => {
