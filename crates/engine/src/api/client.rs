@@ -8,12 +8,12 @@ use corelog_format::Message;
 use corelog_io::sort;
 use corelog_shard::{
     AppendCall, Call, ControlError, FlushCall, OffsetError, PartitionId, PollCall, Producer, Scope,
-    Unavailable, Waitable, WatermarksCall,
+    Shards, Unavailable, Waitable, WatermarksCall,
 };
 use corelog_storage::{Ack, ConsumerKey, LogSize, OpenReport, Position, Trimmed};
 
 use crate::api::catalog::Catalog;
-use crate::api::engine_control::{EngineControl, StatsDetail};
+use crate::api::engine_control::{EngineControl, StatsRequest};
 use crate::api::error::ReopenError;
 use crate::api::groups::Groups;
 use crate::api::member_futures::{MemberPoll, MemberStore};
@@ -445,7 +445,7 @@ impl Client {
     pub fn stats(
         &self,
     ) -> Waitable<impl Future<Output = Result<EngineStats, ControlError>> + Send + use<>> {
-        self.request_stats(StatsDetail::PerPartition)
+        self.request_stats(Shards::stats)
     }
 
     /// Like [`Client::stats`], but with only each shard's sums, so its cost does not depend on the
@@ -456,7 +456,7 @@ impl Client {
     pub fn totals(
         &self,
     ) -> Waitable<impl Future<Output = Result<EngineStats, ControlError>> + Send + use<>> {
-        self.request_stats(StatsDetail::Totals)
+        self.request_stats(Shards::totals)
     }
 
     /// Returns the tiering status while the data directory [is new](TierStatus::is_new). Otherwise
@@ -471,10 +471,10 @@ impl Client {
 
     fn request_stats(
         &self,
-        detail: StatsDetail,
+        request: StatsRequest,
     ) -> Waitable<impl Future<Output = Result<EngineStats, ControlError>> + Send + use<>> {
         let control = Arc::clone(&self.control);
-        let pending = control.request_stats(detail);
+        let pending = control.request_stats(request);
         Waitable::new(async move {
             let mut responses = Vec::with_capacity(pending.len());
             for shard in pending {

@@ -47,14 +47,8 @@ pub(crate) struct EngineControl {
     pub(crate) events: EventLogger,
 }
 
-/// What the statistics of a shard include.
-#[derive(Clone, Copy)]
-pub(crate) enum StatsDetail {
-    /// Only the shard's sums.
-    Totals,
-    /// Also the counters of each partition.
-    PerPartition,
-}
+/// [`Shards::stats`] or [`Shards::totals`].
+pub(crate) type StatsRequest = fn(&Shards, usize) -> Call<ShardStats, ControlError>;
 
 /// A pending request for one shard's statistics.
 pub(crate) struct PendingShardStats {
@@ -195,18 +189,14 @@ impl EngineControl {
     }
 
     /// Requests the statistics of every shard.
-    pub(crate) fn request_stats(&self, detail: StatsDetail) -> Vec<PendingShardStats> {
+    pub(crate) fn request_stats(&self, request: StatsRequest) -> Vec<PendingShardStats> {
         let request = |(shard, job_queue): (usize, &JobQueue<_>)| {
             let (done, runtime_stats) = oneshot::channel();
             let send_stats = move |context: ShardContext| drop(done.send(context.runtime_stats()));
             // If the job is rejected or dropped, the receiver sees a closed channel.
             let _ =
                 job_queue.push(Box::new(|context| Box::pin(async move { send_stats(context) })));
-            let stats = match detail {
-                StatsDetail::PerPartition => self.shards.stats(shard),
-                StatsDetail::Totals => self.shards.totals(shard),
-            };
-            PendingShardStats { stats, runtime_stats }
+            PendingShardStats { stats: request(&self.shards, shard), runtime_stats }
         };
         self.job_queues.iter().enumerate().map(request).collect()
     }
