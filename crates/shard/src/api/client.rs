@@ -16,7 +16,7 @@ use crate::placement::PartitionId;
 use crate::transport::budget::InFlight;
 use crate::transport::client_budget::ClientBudget;
 use crate::transport::records::Records;
-use crate::transport::reply::{Call, CallAndReply};
+use crate::transport::reply::{Call, CallAndReply, ReplySender, ReplyTable};
 use crate::transport::request::{PartitionOp, ReaderKind, Request};
 use crate::transport::router::{MailboxRoute, RequestRoute, ShardHandle, Shards, Undelivered};
 
@@ -110,17 +110,13 @@ impl Submission {
 impl Shards {
     /// Creates a client with its own limits.
     pub fn client(&self, limits: &ClientLimits) -> Client {
-        Client::new(self.clone(), limits)
+        let budget =
+            ClientBudget::new(limits.requests_in_flight, limits.bytes_in_flight, self.count());
+        Client { shards: self.clone(), budget: Arc::new(budget), pinned_deletion_epoch: None }
     }
 }
 
 impl Client {
-    fn new(shards: Shards, limits: &ClientLimits) -> Self {
-        let budget =
-            ClientBudget::new(limits.requests_in_flight, limits.bytes_in_flight, shards.count());
-        Client { shards, budget: Arc::new(budget), pinned_deletion_epoch: None }
-    }
-
     /// Returns a clone whose calls fail with `UnknownPartition` for every partition that is deleted
     /// ([retired](Shards::retire)) from now on, even after its id is reused.
     #[must_use]
@@ -141,7 +137,7 @@ impl Client {
     /// The call completes when the batch has reached `ack`. Invalid bytes fail with `Refused`,
     /// which names the field and its position, and never reach a shard.
     pub fn append(&self, partition: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
-        self.append_via_mailbox(partition, UnsentBatch::Unverified(bytes), ack)
+        self.submit_append(partition, UnsentBatch::Unverified(bytes), ack).call
     }
 
     /// As [`Client::append`], but encodes `messages` as the batch, which then needs no verification.
@@ -151,19 +147,8 @@ impl Client {
         messages: impl IntoIterator<Item = Message<'a>>,
         ack: Ack,
     ) -> AppendCall {
-        let append = |batch| self.append_via_mailbox(partition, batch, ack);
-        self.build_batch(partition, messages)
-            .map(UnsentBatch::Verified)
-            .map_or_else(Call::refused, append)
-    }
-
-    fn append_via_mailbox(
-        &self,
-        partition: PartitionId,
-        batch: UnsentBatch,
-        ack: Ack,
-    ) -> AppendCall {
-        self.submit_append(partition, batch, ack).call
+        let append = |batch| self.submit_append(partition, UnsentBatch::Verified(batch), ack).call;
+        self.build_batch(partition, messages).map_or_else(Call::refused, append)
     }
 
     /// [`Client::append_via`] the mailbox, for a call that stays on this thread.
@@ -197,13 +182,8 @@ impl Client {
         bytes: Bytes,
         ack: Ack,
     ) -> AppendCall {
-        self.append_via(
-            &MailboxRoute,
-            partition,
-            UnsentBatch::WithExpectedPosition(bytes, position),
-            ack,
-        )
-        .call
+        let batch = UnsentBatch::WithExpectedPosition(bytes, position);
+        self.append_via(&MailboxRoute, partition, batch, ack).call
     }
 
     /// Completes when everything appended to `partition` before the call has reached `ack`.
@@ -215,7 +195,7 @@ impl Client {
     /// shard's buffers: see [`Records`]. If the call is dropped, those buffers are returned to the
     /// shard.
     pub fn poll(&self, partition: PartitionId, query: PollQuery) -> PollCall {
-        self.poll_via(&MailboxRoute, partition, query)
+        self.poll_via(&MailboxRoute, partition, query, ReaderKind::Consumer(u32::MAX))
     }
 
     /// Returns the current watermarks of `partition`.
@@ -260,15 +240,8 @@ impl Client {
         partition: PartitionId,
         count: u32,
     ) -> Call<Trimmed, ControlError> {
-        let handle = self.shards.owner_handle(partition);
-        let client = Some(&self.budget);
-        handle.call(&handle.trim_replies, client, &MailboxRoute, |reply| {
-            Request::PartitionOp(
-                partition,
-                self.deletion_epoch(&MailboxRoute),
-                PartitionOp::DeleteSegments { count, reply },
-            )
-        })
+        let op = |reply| PartitionOp::DeleteSegments { count, reply };
+        self.call_via(&MailboxRoute, partition, |it| &it.trim_replies, op)
     }
 
     /// Creates a producer, whose appends stay in order even if some of them have to wait for
@@ -330,23 +303,10 @@ impl Client {
         id: PartitionId,
         ack: Ack,
     ) -> FlushCall {
-        let handle = self.shards.owner_handle(id);
-        let client = Some(&self.budget);
-        handle.call(&handle.flush_replies, client, route, |reply| {
-            Request::PartitionOp(id, self.deletion_epoch(route), PartitionOp::Flush { ack, reply })
-        })
+        self.call_via(route, id, |it| &it.flush_replies, |reply| PartitionOp::Flush { ack, reply })
     }
 
-    pub(crate) fn poll_via(
-        &self,
-        route: &impl RequestRoute,
-        id: PartitionId,
-        query: PollQuery,
-    ) -> PollCall {
-        self.poll_for_reader(route, id, query, ReaderKind::Consumer(route.polled_batch_bytes_max()))
-    }
-
-    pub(super) fn poll_for_reader(
+    pub(super) fn poll_via(
         &self,
         route: &impl RequestRoute,
         id: PartitionId,
@@ -376,15 +336,8 @@ impl Client {
         offset: Option<u64>,
         ack: Ack,
     ) -> Call<(), OffsetError> {
-        let handle = self.shards.owner_handle(id);
-        let client = Some(&self.budget);
-        handle.call(&handle.store_offset_replies, client, route, |reply| {
-            Request::PartitionOp(
-                id,
-                self.deletion_epoch(route),
-                PartitionOp::StoreOffset { consumer, offset, ack, watch: None, reply },
-            )
-        })
+        let op = |reply| PartitionOp::StoreOffset { consumer, offset, ack, watch: None, reply };
+        self.call_via(route, id, |it| &it.store_offset_replies, op)
     }
 
     pub(crate) fn consumer_offset_via(
@@ -393,15 +346,8 @@ impl Client {
         id: PartitionId,
         consumer: ConsumerKey,
     ) -> Call<Option<u64>, OffsetError> {
-        let handle = self.shards.owner_handle(id);
-        let client = Some(&self.budget);
-        handle.call(&handle.get_offset_replies, client, route, |reply| {
-            Request::PartitionOp(
-                id,
-                self.deletion_epoch(route),
-                PartitionOp::GetOffset { consumer, reply },
-            )
-        })
+        let op = |reply| PartitionOp::GetOffset { consumer, reply };
+        self.call_via(route, id, |it| &it.get_offset_replies, op)
     }
 
     pub(crate) fn watermarks_via(
@@ -409,11 +355,22 @@ impl Client {
         route: &impl RequestRoute,
         id: PartitionId,
     ) -> WatermarksCall {
+        let op = |reply| PartitionOp::Watermarks { reply };
+        self.call_via(route, id, |it| &it.watermark_replies, op)
+    }
+
+    /// Sends `op` to the partition `id`, within this client's limits. `replies` selects the table for
+    /// its response.
+    pub(super) fn call_via<V, E: From<Unavailable>>(
+        &self,
+        route: &impl RequestRoute,
+        id: PartitionId,
+        replies: impl FnOnce(&ShardHandle) -> &Arc<ReplyTable<V, E>>,
+        op: impl FnOnce(ReplySender<V, E>) -> PartitionOp,
+    ) -> Call<V, E> {
         let handle = self.shards.owner_handle(id);
-        let client = Some(&self.budget);
-        handle.call(&handle.watermark_replies, client, route, |reply| {
-            Request::PartitionOp(id, self.deletion_epoch(route), PartitionOp::Watermarks { reply })
-        })
+        let request = |reply| Request::PartitionOp(id, self.deletion_epoch(route), op(reply));
+        handle.call(replies(handle), Some(&self.budget), route, request)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::limits::ClientLimits;
 use crate::placement::PartitionId;
 use crate::transport::records::Lend;
 use crate::transport::reply::Call;
-use crate::transport::request::Request;
+use crate::transport::request::{ReaderKind, Request};
 use crate::transport::router::{RequestRoute, ShardHandle, Undelivered};
 use crate::worker::shard::{DiskBytesOf, Shard, ShardState};
 
@@ -54,10 +54,6 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> RequestRoute for ShardContext<P, L> {
     fn pinned_deletion_epoch(&self) -> Option<u64> {
         self.pinned_deletion_epoch
     }
-
-    fn polled_batch_bytes_max(&self) -> u32 {
-        self.polled_batch_bytes_max
-    }
 }
 
 impl<P: Platform, L: Lend<DiskBytesOf<P>>> Clone for ShardContext<P, L> {
@@ -74,23 +70,18 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> Clone for ShardContext<P, L> {
 impl<P: Platform, L: Lend<DiskBytesOf<P>>> Shard<P, L> {
     /// Creates a context, with its own limits, for code that runs on this shard.
     pub fn context(&self, limits: &ClientLimits) -> ShardContext<P, L> {
-        ShardContext::new(Rc::clone(&self.state), limits)
-    }
-}
-
-impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardContext<P, L> {
-    fn new(state: Rc<ShardState<P, L>>, limits: &ClientLimits) -> Self {
-        let client = state.endpoint.shards.client(limits);
         ShardContext {
-            state,
+            state: Rc::clone(&self.state),
             deliver: RequestRoute::deliver,
-            client: Rc::new(client),
+            client: Rc::new(self.state.endpoint.shards.client(limits)),
             send_queues: Rc::default(),
             pinned_deletion_epoch: None,
             polled_batch_bytes_max: u32::MAX,
         }
     }
+}
 
+impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardContext<P, L> {
     /// As [`Client::pinned`], but cheaper, because it writes to no memory that other threads share.
     #[must_use]
     pub fn pinned(&self) -> Self {
@@ -169,7 +160,8 @@ impl<P: Platform, L: Lend<DiskBytesOf<P>>> ShardContext<P, L> {
 
     /// As [`Client::poll`].
     pub fn poll(&self, partition: PartitionId, query: PollQuery) -> PollCall {
-        self.client.poll_via(self, partition, query)
+        let reader = ReaderKind::Consumer(self.polled_batch_bytes_max);
+        self.client.poll_via(self, partition, query, reader)
     }
 
     /// As [`Client::store_offset`].

@@ -11,10 +11,10 @@ use corelog_storage::{
 };
 
 use crate::api::client::{AppendCall, Client, PollCall, UnsentBatch};
-use crate::error::{ControlError, OffsetError, Unavailable};
+use crate::error::{ControlError, OffsetError};
 use crate::placement::PartitionId;
-use crate::transport::reply::{Call, ReplySender, ReplyTable};
-use crate::transport::request::{LogChange, PartitionOp, ReaderKind, Request};
+use crate::transport::reply::{Call, ReplySender};
+use crate::transport::request::{LogChange, PartitionOp, ReaderKind};
 use crate::transport::router::MailboxRoute;
 
 impl Client {
@@ -26,28 +26,23 @@ impl Client {
 
     /// See [`corelog_storage::Partition::read_batches`].
     pub fn read_batches(&self, id: PartitionId, query: PollQuery) -> PollCall {
-        self.poll_for_reader(&MailboxRoute, id, query, ReaderKind::Replicator)
+        self.poll_via(&MailboxRoute, id, query, ReaderKind::Replicator)
     }
 
     /// See [`corelog_storage::Partition::set_start`].
     pub fn set_start(&self, id: PartitionId, start: u64) -> Call<LogBounds, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
-            PartitionOp::SetStartOffset { start, reply }
-        })
+        self.call_for_bounds(id, |reply| PartitionOp::SetStartOffset { start, reply })
     }
 
     /// As [`Client::set_start`], but also deletes the existing messages below `start` durably.
     pub fn store_start(&self, id: PartitionId, start: u64) -> Call<LogBounds, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
-            PartitionOp::StoreStartOffset { start, reply }
-        })
+        self.call_for_bounds(id, |reply| PartitionOp::StoreStartOffset { start, reply })
     }
 
     /// See [`corelog_storage::Partition::delete_before`].
     pub fn delete_before(&self, id: PartitionId, offset: u64) -> Call<Trimmed, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).trim_replies, |reply| {
-            PartitionOp::DeleteBefore { offset, reply }
-        })
+        let op = |reply| PartitionOp::DeleteBefore { offset, reply };
+        self.call_via(&MailboxRoute, id, |it| &it.trim_replies, op)
     }
 
     /// See [`corelog_storage::Partition::plan_start`].
@@ -56,47 +51,37 @@ impl Client {
         id: PartitionId,
         deletion: Deletion,
     ) -> Call<Option<PlannedStart>, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).planned_start_replies, |reply| {
-            PartitionOp::ComputeStartAfterDeletion { deletion, reply }
-        })
+        let op = |reply| PartitionOp::ComputeStartAfterDeletion { deletion, reply };
+        self.call_via(&MailboxRoute, id, |it| &it.planned_start_replies, op)
     }
 
     /// Returns the consumers that have not read all of the `count` oldest sealed segments. See
     /// [`corelog_storage::Partition::holders`].
     pub fn holders(&self, id: PartitionId, count: u32) -> Call<Vec<RetentionHold>, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).retention_hold_replies, |reply| {
-            PartitionOp::ListConsumersBlockingDeletion { segment_count: count, reply }
-        })
+        let op = |reply| PartitionOp::ListConsumersBlockingDeletion { segment_count: count, reply };
+        self.call_via(&MailboxRoute, id, |it| &it.retention_hold_replies, op)
     }
 
     /// See [`corelog_storage::Partition::set_visible`].
     pub fn set_visible(&self, id: PartitionId, end: u64) -> Call<LogBounds, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
-            PartitionOp::SetVisibleEndOffset { end, reply }
-        })
+        self.call_for_bounds(id, |reply| PartitionOp::SetVisibleEndOffset { end, reply })
     }
 
     /// Returns the log's bounds, without waiting for appends in flight.
     pub fn bounds(&self, id: PartitionId) -> Call<LogBounds, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
-            PartitionOp::Bounds { reply }
-        })
+        self.call_for_bounds(id, |reply| PartitionOp::Bounds { reply })
     }
 
     /// Returns the log's bounds once the partition's earlier appends have completed.
     pub fn bounds_after_appends(&self, id: PartitionId) -> Call<LogBounds, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
-            PartitionOp::BoundsAfterAppends { reply }
-        })
+        self.call_for_bounds(id, |reply| PartitionOp::BoundsAfterAppends { reply })
     }
 
     /// Truncates or resets the log: see [`corelog_storage::Partition::cut`]. Later requests to the
     /// partition wait until it is done.
     pub fn cut(&self, id: PartitionId, change: Cut) -> Call<LogBounds, ControlError> {
         let change = LogChange::TruncateOrReset(change);
-        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
-            PartitionOp::ApplyLogChange { change, reply }
-        })
+        self.call_for_bounds(id, |reply| PartitionOp::ApplyLogChange { change, reply })
     }
 
     /// See [`corelog_storage::Partition::plan_new_end`]. Later requests to the partition wait until it
@@ -109,9 +94,7 @@ impl Client {
         writer: Option<(TruncationWatch, Run)>,
     ) -> Call<LogBounds, ControlError> {
         let change = LogChange::SetEnd(new_end, writer);
-        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
-            PartitionOp::ApplyLogChange { change, reply }
-        })
+        self.call_for_bounds(id, |reply| PartitionOp::ApplyLogChange { change, reply })
     }
 
     /// Returns a watch for the later truncations of the partition by [`Client::set_end`].
@@ -128,9 +111,9 @@ impl Client {
         ack: Ack,
         watch: Option<TruncationWatch>,
     ) -> Call<(), OffsetError> {
-        self.call_partition(id, &self.shards().owner_handle(id).store_offset_replies, |reply| {
-            PartitionOp::StoreOffset { consumer, offset: Some(offset), ack, watch, reply }
-        })
+        let op =
+            |reply| PartitionOp::StoreOffset { consumer, offset: Some(offset), ack, watch, reply };
+        self.call_via(&MailboxRoute, id, |it| &it.store_offset_replies, op)
     }
 
     /// Extends a replica's offset range to cover `offsets`. The added offsets count as damaged
@@ -141,37 +124,31 @@ impl Client {
         offsets: Range<u64>,
     ) -> Call<LogBounds, ControlError> {
         let change = LogChange::ExtendOffsetRange(offsets);
-        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
-            PartitionOp::ApplyLogChange { change, reply }
-        })
+        self.call_for_bounds(id, |reply| PartitionOp::ApplyLogChange { change, reply })
     }
 
     /// See [`corelog_storage::Partition::known_consumer_offsets`].
     pub fn offsets(&self, id: PartitionId) -> Call<Vec<(ConsumerKey, u64)>, OffsetError> {
-        self.call_partition(id, &self.shards().owner_handle(id).list_offsets_replies, |reply| {
-            PartitionOp::ListOffsets { reply }
-        })
+        let op = |reply| PartitionOp::ListOffsets { reply };
+        self.call_via(&MailboxRoute, id, |it| &it.list_offsets_replies, op)
     }
 
     /// See [`corelog_storage::Partition::trim`].
     pub fn trim(&self, id: PartitionId, up_to: u64) -> Call<Trimmed, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).trim_replies, |reply| {
-            PartitionOp::Trim { up_to_offset: up_to, reply }
-        })
+        let op = |reply| PartitionOp::Trim { up_to_offset: up_to, reply };
+        self.call_via(&MailboxRoute, id, |it| &it.trim_replies, op)
     }
 
     /// See [`corelog_storage::Partition::snapshot`].
     pub fn snapshot(&self, id: PartitionId) -> Call<Box<Snapshot>, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).snapshot_replies, |reply| {
-            PartitionOp::Snapshot { reply }
-        })
+        let op = |reply| PartitionOp::Snapshot { reply };
+        self.call_via(&MailboxRoute, id, |it| &it.snapshot_replies, op)
     }
 
     /// See [`corelog_storage::Partition::losses`].
     pub fn losses(&self, id: PartitionId, query: LossQuery) -> Call<Vec<LostRange>, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).lost_range_replies, |reply| {
-            PartitionOp::ListLostRanges { query, reply }
-        })
+        let op = |reply| PartitionOp::ListLostRanges { query, reply };
+        self.call_via(&MailboxRoute, id, |it| &it.lost_range_replies, op)
     }
 
     /// See [`corelog_storage::Partition::scrub`].
@@ -191,9 +168,8 @@ impl Client {
         offset: u64,
         meter: Arc<ScrubMeter>,
     ) -> Call<Scrubbed, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).scrub_replies, |reply| {
-            PartitionOp::Scrub { offset, meter, reply }
-        })
+        let op = |reply| PartitionOp::Scrub { offset, meter, reply };
+        self.call_via(&MailboxRoute, id, |it| &it.scrub_replies, op)
     }
 
     /// See [`corelog_storage::Partition::set_repair_source`].
@@ -202,19 +178,14 @@ impl Client {
         id: PartitionId,
         source: Option<Arc<dyn RepairSource>>,
     ) -> Call<LogBounds, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
-            PartitionOp::SetRepairSource { source, reply }
-        })
+        self.call_for_bounds(id, |reply| PartitionOp::SetRepairSource { source, reply })
     }
 
-    fn call_partition<V, E: From<Unavailable>>(
+    fn call_for_bounds(
         &self,
         id: PartitionId,
-        replies: &Arc<ReplyTable<V, E>>,
-        make_op: impl FnOnce(ReplySender<V, E>) -> PartitionOp,
-    ) -> Call<V, E> {
-        self.shards().owner_handle(id).call(replies, Some(&self.budget), &MailboxRoute, |reply| {
-            Request::PartitionOp(id, self.deletion_epoch(&MailboxRoute), make_op(reply))
-        })
+        op: impl FnOnce(ReplySender<LogBounds, ControlError>) -> PartitionOp,
+    ) -> Call<LogBounds, ControlError> {
+        self.call_via(&MailboxRoute, id, |it| &it.log_bounds_replies, op)
     }
 }

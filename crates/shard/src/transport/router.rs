@@ -226,14 +226,7 @@ impl Shards {
         partition: PartitionId,
         settings: TopicSettings,
     ) -> Result<(), Unavailable> {
-        self.send_without_reply(
-            partition,
-            Request::PartitionOp(
-                partition,
-                self.deletion_epoch(),
-                PartitionOp::SetTopicSettings(settings),
-            ),
-        )
+        self.send_op_without_reply(partition, PartitionOp::SetTopicSettings(settings))
     }
 
     /// Sets a partition's policy.
@@ -241,10 +234,11 @@ impl Shards {
     /// # Errors
     /// As [`Shards::set_topic_settings`].
     pub fn set_policy(&self, partition: PartitionId, policy: Policy) -> Result<(), Unavailable> {
-        self.send_without_reply(
-            partition,
-            Request::PartitionOp(partition, self.deletion_epoch(), PartitionOp::SetPolicy(policy)),
-        )
+        self.send_op_without_reply(partition, PartitionOp::SetPolicy(policy))
+    }
+
+    fn send_op_without_reply(&self, id: PartitionId, op: PartitionOp) -> Result<(), Unavailable> {
+        self.send_without_reply(id, Request::PartitionOp(id, self.deletion_epoch(), op))
     }
 
     /// Declares `partition` deleted: producers, pinned clients and requests that predate this call
@@ -386,11 +380,6 @@ pub(crate) trait RequestRoute {
     /// point.
     fn pinned_deletion_epoch(&self) -> Option<u64> {
         None
-    }
-
-    /// The length in bytes of the longest batch that polls on this route accept.
-    fn polled_batch_bytes_max(&self) -> u32 {
-        u32::MAX
     }
 }
 
