@@ -13,7 +13,7 @@ use crate::api::engine_control::EngineControl;
 use crate::api::pending_change::Change;
 use crate::api::router::Router;
 use crate::catalog::{
-    CatalogItem, CatalogModel, ChangeError, ChangePlan, GroupInfo, Resolved, StreamInfo, TopicInfo,
+    CatalogItem, CatalogModel, ChangeError, GroupInfo, PlanResult, Resolved, StreamInfo, TopicInfo,
 };
 use crate::topic::{TopicOptions, TopicUpdate};
 
@@ -102,12 +102,8 @@ impl Catalog {
     /// # Errors
     /// `NameTaken` if another stream has the name.
     pub fn rename_stream(&self, stream: impl Into<Ident>, name: &str) -> Change<()> {
-        let stream = stream.into();
         let name = name.to_owned();
-        let target = ChangeTarget::Stream(stream.clone());
-        self.submit_change_of(target, move |model| {
-            model.plan_rename_stream(stream.to_wire_identifier()?, &name)
-        })
+        self.change_stream(stream.into(), move |model, id| model.plan_rename_stream(id, &name))
     }
 
     /// Deletes a stream with its topics and all their messages.
@@ -115,11 +111,7 @@ impl Catalog {
     /// # Errors
     /// `BackupRunning` during a backup.
     pub fn delete_stream(&self, stream: impl Into<Ident>) -> Change<()> {
-        let stream = stream.into();
-        let target = ChangeTarget::Stream(stream.clone());
-        self.submit_change_of(target, move |model| {
-            model.plan_delete_stream(stream.to_wire_identifier()?)
-        })
+        self.change_stream(stream.into(), CatalogModel::plan_delete_stream)
     }
 
     /// Purges every topic of a stream, like [`Catalog::purge_topic`].
@@ -127,11 +119,7 @@ impl Catalog {
     /// # Errors
     /// `BackupRunning` during a backup.
     pub fn purge_stream(&self, stream: impl Into<Ident>) -> Change<()> {
-        let stream = stream.into();
-        let target = ChangeTarget::Stream(stream.clone());
-        self.submit_change_of(target, move |model| {
-            model.plan_purge_stream(stream.to_wire_identifier()?)
-        })
+        self.change_stream(stream.into(), CatalogModel::plan_purge_stream)
     }
 
     /// Creates a topic with its partitions. Returns the ids of the stream and the topic.
@@ -241,15 +229,8 @@ impl Catalog {
         topic: impl Into<Ident>,
         update: TopicUpdate,
     ) -> Change<(u32, u32)> {
-        let stream = stream.into();
-        let topic = topic.into();
-        let target = ChangeTarget::Topic(stream.clone(), topic.clone());
-        self.submit_change_of(target, move |model| {
-            model.plan_alter_topic(
-                stream.to_wire_identifier()?,
-                topic.to_wire_identifier()?,
-                &update,
-            )
+        self.change_topic(stream.into(), topic.into(), move |model, stream, topic| {
+            model.plan_alter_topic(stream, topic, &update)
         })
     }
 
@@ -265,19 +246,11 @@ impl Catalog {
         name: &str,
         patch: &OptionsBlock<'_>,
     ) -> Change<(u32, u32)> {
-        let stream = stream.into();
-        let topic = topic.into();
         let name = name.to_owned();
         let patch = patch.bytes().to_vec();
-        let target = ChangeTarget::Topic(stream.clone(), topic.clone());
-        self.submit_change_of(target, move |model| {
+        self.change_topic(stream.into(), topic.into(), move |model, stream, topic| {
             let patch = OptionsBlock::decode(&patch).expect("copied from a valid block");
-            model.plan_update_topic(
-                stream.to_wire_identifier()?,
-                topic.to_wire_identifier()?,
-                &name,
-                &patch,
-            )
+            model.plan_update_topic(stream, topic, &name, &patch)
         })
     }
 
@@ -286,12 +259,7 @@ impl Catalog {
     /// # Errors
     /// `BackupRunning` during a backup.
     pub fn delete_topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Change<()> {
-        let stream = stream.into();
-        let topic = topic.into();
-        let target = ChangeTarget::Topic(stream.clone(), topic.clone());
-        self.submit_change_of(target, move |model| {
-            model.plan_delete_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?)
-        })
+        self.change_topic(stream.into(), topic.into(), CatalogModel::plan_delete_topic)
     }
 
     /// Deletes a topic's messages and consumer offsets, and keeps its groups. Offsets restart at 0.
@@ -299,12 +267,7 @@ impl Catalog {
     /// # Errors
     /// `BackupRunning` during a backup.
     pub fn purge_topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Change<()> {
-        let stream = stream.into();
-        let topic = topic.into();
-        let target = ChangeTarget::Topic(stream.clone(), topic.clone());
-        self.submit_change_of(target, move |model| {
-            model.plan_purge_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?)
-        })
+        self.change_topic(stream.into(), topic.into(), CatalogModel::plan_purge_topic)
     }
 
     /// Adds `count` partitions after the existing ones. Returns the ids of the stream and the
@@ -320,17 +283,9 @@ impl Catalog {
         topic: impl Into<Ident>,
         count: u32,
     ) -> Change<(u32, u32)> {
-        let stream = stream.into();
-        let topic = topic.into();
         let now_us = crate::catalog::now_us();
-        let target = ChangeTarget::Topic(stream.clone(), topic.clone());
-        self.submit_change_of(target, move |model| {
-            model.plan_add_partitions(
-                stream.to_wire_identifier()?,
-                topic.to_wire_identifier()?,
-                count,
-                now_us,
-            )
+        self.change_topic(stream.into(), topic.into(), move |model, stream, topic| {
+            model.plan_add_partitions(stream, topic, count, now_us)
         })
     }
 
@@ -346,15 +301,8 @@ impl Catalog {
         topic: impl Into<Ident>,
         count: u32,
     ) -> Change<(u32, u32)> {
-        let stream = stream.into();
-        let topic = topic.into();
-        let target = ChangeTarget::Topic(stream.clone(), topic.clone());
-        self.submit_change_of(target, move |model| {
-            model.plan_remove_partitions(
-                stream.to_wire_identifier()?,
-                topic.to_wire_identifier()?,
-                count,
-            )
+        self.change_topic(stream.into(), topic.into(), move |model, stream, topic| {
+            model.plan_remove_partitions(stream, topic, count)
         })
     }
 
@@ -442,10 +390,7 @@ impl Catalog {
 
     /// Returns the topic, if it exists.
     pub fn topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Option<TopicInfo> {
-        let stream = stream.into();
-        let topic = topic.into();
-        let model = self.control.catalog.model();
-        model.topic_info(stream.to_wire_identifier().ok()?, topic.to_wire_identifier().ok()?)
+        self.look_up_in_topic(&stream.into(), &topic.into(), CatalogModel::topic_info)
     }
 
     /// Returns the options of a partition's topic. Unlike [`Catalog::topic`], this does not copy
@@ -466,12 +411,10 @@ impl Catalog {
         topic: impl Into<Ident>,
         group: impl Into<Ident>,
     ) -> Option<GroupInfo> {
-        let stream = stream.into();
-        let topic = topic.into();
         let group = group.into();
-        let stream = stream.to_wire_identifier().ok()?;
-        let topic = topic.to_wire_identifier().ok()?;
-        self.control.catalog.model().group_info(stream, topic, group.to_wire_identifier().ok()?)
+        self.look_up_in_topic(&stream.into(), &topic.into(), |model, stream, topic| {
+            model.group_info(stream, topic, group.to_wire_identifier().ok()?)
+        })
     }
 
     /// Creates a lock-free router for use on one thread, such as a shard.
@@ -485,10 +428,7 @@ impl Catalog {
         stream: impl Into<Ident>,
         topic: impl Into<Ident>,
     ) -> Option<Vec<GroupInfo>> {
-        let stream = stream.into();
-        let topic = topic.into();
-        let model = self.control.catalog.model();
-        model.group_infos(stream.to_wire_identifier().ok()?, topic.to_wire_identifier().ok()?)
+        self.look_up_in_topic(&stream.into(), &topic.into(), CatalogModel::group_infos)
     }
 
     /// Returns a partition's id, if the partition exists.
@@ -498,14 +438,9 @@ impl Catalog {
         topic: impl Into<Ident>,
         partition: u32,
     ) -> Option<PartitionId> {
-        let stream = stream.into();
-        let topic = topic.into();
-        let model = self.control.catalog.model();
-        model.find_partition_id(
-            stream.to_wire_identifier().ok()?,
-            topic.to_wire_identifier().ok()?,
-            partition,
-        )
+        self.look_up_in_topic(&stream.into(), &topic.into(), |model, stream, topic| {
+            model.find_partition_id(stream, topic, partition)
+        })
     }
 
     /// Chooses the partition for a batch: by id, round-robin, or by key (XXH32 with seed 0, modulo
@@ -517,20 +452,25 @@ impl Catalog {
         topic: impl Into<Ident>,
         partitioning: &Partitioning<'_>,
     ) -> Option<PartitionId> {
-        let stream = stream.into();
-        let topic = topic.into();
+        self.look_up_in_topic(&stream.into(), &topic.into(), |model, stream, topic| {
+            model.choose_partition(stream, topic, partitioning)
+        })
+    }
+
+    fn look_up_in_topic<T>(
+        &self,
+        stream: &Ident,
+        topic: &Ident,
+        read: impl FnOnce(&CatalogModel, Identifier<'_>, Identifier<'_>) -> Option<T>,
+    ) -> Option<T> {
         let model = self.control.catalog.model();
-        model.choose_partition(
-            stream.to_wire_identifier().ok()?,
-            topic.to_wire_identifier().ok()?,
-            partitioning,
-        )
+        read(&model, stream.to_wire_identifier().ok()?, topic.to_wire_identifier().ok()?)
     }
 
     /// Submits a change that may create a topic, and may then share its commit with others.
     fn submit_creation<T: Send + 'static>(
         &self,
-        plan: impl Fn(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
+        plan: impl Fn(&CatalogModel) -> PlanResult<T> + Send + 'static,
     ) -> Change<T> {
         if self.proposal_handler.is_some() {
             return self.submit_change(plan);
@@ -545,16 +485,33 @@ impl Catalog {
     /// Submits a change that leaves the existing topics as they are.
     fn submit_change<T: Send + 'static>(
         &self,
-        plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
+        plan: impl FnOnce(&CatalogModel) -> PlanResult<T> + Send + 'static,
     ) -> Change<T> {
-        self.submit_change_of(ChangeTarget::Nothing, plan)
+        self.submit_boxed_change(ChangeTarget::Nothing, Box::new(plan))
     }
 
-    fn submit_change_of<T: Send + 'static>(
+    fn change_stream(
         &self,
-        target: ChangeTarget,
-        plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
+        stream: Ident,
+        plan: impl FnOnce(&CatalogModel, Identifier<'_>) -> PlanResult<()> + Send + 'static,
+    ) -> Change<()> {
+        let target = ChangeTarget::Stream(stream.clone());
+        let plan = move |model: &CatalogModel| plan(model, stream.to_wire_identifier()?);
+        self.submit_boxed_change(target, Box::new(plan))
+    }
+
+    fn change_topic<T: Send + 'static>(
+        &self,
+        stream: Ident,
+        topic: Ident,
+        plan: impl FnOnce(&CatalogModel, Identifier<'_>, Identifier<'_>) -> PlanResult<T>
+        + Send
+        + 'static,
     ) -> Change<T> {
+        let target = ChangeTarget::Topic(stream.clone(), topic.clone());
+        let plan = move |model: &CatalogModel| {
+            plan(model, stream.to_wire_identifier()?, topic.to_wire_identifier()?)
+        };
         self.submit_boxed_change(target, Box::new(plan))
     }
 
@@ -579,8 +536,7 @@ impl Catalog {
     }
 }
 
-type BoxedPlanner<T> =
-    Box<dyn FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send>;
+type BoxedPlanner<T> = Box<dyn FnOnce(&CatalogModel) -> PlanResult<T> + Send>;
 
 impl IdentityPrecondition {
     fn check(&self, model: &CatalogModel) -> Result<(), ChangeError> {

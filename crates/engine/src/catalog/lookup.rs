@@ -141,10 +141,7 @@ impl CatalogModel {
     ) -> Option<GroupInfo> {
         let (stream_id, stream) = self.find_stream(stream)?;
         let (topic_id, topic) = stream.find_topic(topic)?;
-        let id = match group {
-            Identifier::Numeric(id) => id,
-            Identifier::String(name) => topic.groups.id_of(name.as_str())?,
-        };
+        let id = topic.groups.resolve_id(group)?;
         Some(topic.groups.get(id)?.info(stream_id, topic_id, id))
     }
 
@@ -167,16 +164,11 @@ impl CatalogModel {
         stream: Identifier<'_>,
         topic: Identifier<'_>,
     ) -> Option<TopicRoute> {
-        let (stream, parent) = self.find_stream(stream)?;
-        let (topic, found) = parent.find_topic(topic)?;
-        let partitions = found.record.partition_count();
-        let round_robin = Arc::clone(&found.round_robin_counter);
-        Some(TopicRoute {
-            stream_id: stream,
-            topic_id: topic,
-            partition_count: partitions,
-            round_robin_counter: round_robin,
-        })
+        let (stream_id, stream) = self.find_stream(stream)?;
+        let (topic_id, topic) = stream.find_topic(topic)?;
+        let partition_count = topic.record.partition_count();
+        let round_robin_counter = Arc::clone(&topic.round_robin_counter);
+        Some(TopicRoute { stream_id, topic_id, partition_count, round_robin_counter })
     }
 
     pub(crate) fn find_partition_id(

@@ -69,7 +69,9 @@ pub(crate) use lookup::{RoundRobin, TopicRoute, partition_for_key};
 pub(crate) use merge::{IdConflict, MergeSide, MergedCatalog};
 pub(crate) use model::CatalogModel;
 use model_lock::{ModelLock, ReadGuard};
-pub(crate) use plan::{ChangePlan, DirectoryCreation, EndedIncarnation, PartitionIncarnation};
+pub(crate) use plan::{
+    ChangePlan, DirectoryCreation, EndedIncarnation, PartitionIncarnation, PlanResult,
+};
 pub(crate) use replica_restore::SurvivingLocalState;
 pub(crate) use snapshot::CatalogSnapshot;
 use store::CatalogStore;

@@ -12,7 +12,7 @@ use corelog_storage::InitialHold;
 use super::PartitionEntry;
 use super::error::{CatalogItem, ChangeError};
 use super::model::{CatalogModel, Stream, Topic};
-use super::named_map::NamedMap;
+use super::named_map::{HasName, NamedMap};
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
 use crate::topic::{
@@ -57,19 +57,13 @@ pub(crate) struct EndedIncarnation {
     pub(crate) incarnation: u64,
 }
 
-type PlanResult<T> = Result<(T, ChangePlan), ChangeError>;
+/// The response to a change, and its plan.
+pub(crate) type PlanResult<T> = Result<(T, ChangePlan), ChangeError>;
 
 impl CatalogModel {
     /// Plans a new stream, and returns its id.
     pub(crate) fn plan_create_stream(&self, name: &str, now_us: u64) -> PlanResult<u32> {
-        let name = validate_name(name)?;
-        if let Some(id) = self.streams.id_of(&name) {
-            return Err(ChangeError::NameTaken {
-                what: CatalogItem::Stream,
-                name: name.to_string(),
-                id,
-            });
-        }
+        let name = validate_free_name(CatalogItem::Stream, name, &self.streams, None)?;
         let is_reserved = |id| {
             self.first_reserved_id_from(PartitionId::new(id, 0, 0))
                 .is_some_and(|at| at.stream == id)
@@ -85,15 +79,7 @@ impl CatalogModel {
 
     pub(crate) fn plan_rename_stream(&self, stream: Identifier<'_>, name: &str) -> PlanResult<()> {
         let (id, stream) = self.require_stream(stream)?;
-        let name = validate_name(name)?;
-        if let Some(other) = self.streams.id_of(&name)
-            && other != id
-        {
-            let what = CatalogItem::Stream;
-            let name = name.to_string();
-            let id = other;
-            return Err(ChangeError::NameTaken { what, name, id });
-        }
+        let name = validate_free_name(CatalogItem::Stream, name, &self.streams, Some(id))?;
         let record = Some(StreamRecord { name, ..stream.record.clone() });
         Ok(((), ChangePlan { rows: vec![Row::Stream { id, record }], ..ChangePlan::default() }))
     }
@@ -130,14 +116,7 @@ impl CatalogModel {
         now_us: u64,
     ) -> PlanResult<(u32, u32)> {
         let (stream_id, stream) = self.require_stream(stream)?;
-        let name = validate_name(name)?;
-        if let Some(id) = stream.topics.id_of(&name) {
-            return Err(ChangeError::NameTaken {
-                what: CatalogItem::Topic,
-                name: name.to_string(),
-                id,
-            });
-        }
+        let name = validate_free_name(CatalogItem::Topic, name, &stream.topics, None)?;
         self.plan_topic_with_checked_name(stream_id, &stream.topics, name, options, now_us)
     }
 
@@ -234,26 +213,13 @@ impl CatalogModel {
     ) -> PlanResult<(u32, u32)> {
         let (stream_id, stream) = self.require_stream(stream)?;
         let (id, topic) = require_topic(stream, topic)?;
-        let name = validate_name(name)?;
-        if let Some(other) = stream.topics.id_of(&name)
-            && other != id
-        {
-            let what = CatalogItem::Topic;
-            let name = name.to_string();
-            let id = other;
-            return Err(ChangeError::NameTaken { what, name, id });
-        }
+        let name = validate_free_name(CatalogItem::Topic, name, &stream.topics, Some(id))?;
         let options = Arc::new(update(&topic.record.options)?);
         let record = TopicRecord { name, options, ..topic.record.clone() };
         let rows = vec![Row::Topic { stream: stream_id, id, record: Some(record.clone()) }];
         let mut plan = ChangePlan { rows, ..ChangePlan::default() };
-        plan.queue_retention_and_group_updates(
-            stream_id,
-            id,
-            topic,
-            &record,
-            0..topic.partitions.len() as u32,
-        );
+        let settings = record.partition_settings(topic.group_records());
+        plan.queue_partition_settings(stream_id, id, 0..topic.partitions.len() as u32, &settings);
         Ok(((stream_id, id), plan))
     }
 
@@ -368,12 +334,7 @@ impl CatalogModel {
     ) -> PlanResult<(u32, u32, u32)> {
         let (stream_id, stream) = self.require_stream(stream)?;
         let (topic_id, topic) = require_topic(stream, topic)?;
-        let name = validate_name(name)?;
-        if let Some(id) = topic.groups.id_of(&name) {
-            let what = CatalogItem::ConsumerGroup;
-            let name = name.to_string();
-            return Err(ChangeError::NameTaken { what, name, id });
-        }
+        let name = validate_free_name(CatalogItem::ConsumerGroup, name, &topic.groups, None)?;
         let id = topic.record.next_group_id;
         let Some(next_group) = id.checked_add(1) else {
             return Err(ChangeError::Full { what: CatalogItem::ConsumerGroup, max: u32::MAX });
@@ -568,27 +529,8 @@ impl ChangePlan {
     ) {
         let is_limited = record.options.config().max_topic_size.is_some();
         let first = if is_limited { 0 } else { topic.record.partition_count() };
-        self.queue_retention_and_group_updates(
-            stream,
-            id,
-            topic,
-            record,
-            first..record.partition_count(),
-        );
-    }
-
-    /// Queues an update for each of `partitions`, with the settings of `record` and the groups of
-    /// `topic`.
-    fn queue_retention_and_group_updates(
-        &mut self,
-        stream: u32,
-        id: u32,
-        topic: &Topic,
-        record: &TopicRecord,
-        partitions: Range<u32>,
-    ) {
         let settings = record.partition_settings(topic.group_records());
-        self.queue_partition_settings(stream, id, partitions, &settings);
+        self.queue_partition_settings(stream, id, first..record.partition_count(), &settings);
     }
 
     fn queue_partition_settings(
@@ -682,6 +624,20 @@ pub(super) fn unknown_item_error(what: CatalogItem, identifier: Identifier<'_>) 
 
 fn validate_name(name: &str) -> Result<Arc<str>, ChangeError> {
     Name::new(name).map(|name| name.as_str().into()).map_err(ChangeError::Name)
+}
+
+/// Also fails if an item of `items` has the name, unless that is the one with `own_id`.
+fn validate_free_name<T: HasName>(
+    what: CatalogItem,
+    name: &str,
+    items: &NamedMap<T>,
+    own_id: Option<u32>,
+) -> Result<Arc<str>, ChangeError> {
+    let name = validate_name(name)?;
+    match items.id_of(&name).filter(|id| Some(*id) != own_id) {
+        Some(id) => Err(ChangeError::NameTaken { what, name: name.to_string(), id }),
+        None => Ok(name),
+    }
 }
 
 fn check_id_limit(what: CatalogItem, id: u32, max: u32) -> Result<u32, ChangeError> {
