@@ -192,14 +192,7 @@ impl Engine {
     /// anyway. After [`CloseError::Thread`] it may still be open.
     pub fn close(mut self) -> impl Future<Output = Result<(), CloseError>> + Send + use<> {
         let begun = self.close_in_background();
-        async move {
-            match begun {
-                Err(error) => Err(error),
-                Ok(response) => {
-                    response.await.unwrap_or_else(|_| Err(shutdown_thread_panic_error()))
-                }
-            }
-        }
+        async move { begun?.await.unwrap_or_else(|_| Err(shutdown_thread_panic_error())) }
     }
 
     /// The blocking form of [`Engine::close`].

@@ -205,16 +205,10 @@ impl EngineControl {
         &self,
         responses: Vec<(ShardStats, ShardRuntimeStats)>,
     ) -> EngineStats {
-        let mut shards = vec![];
-        let mut memory = vec![];
-        let mut latencies = vec![];
-        let mut io = vec![];
-        for (stats, report) in responses {
-            shards.push(stats);
-            memory.push(report.memory);
-            latencies.push(report.latencies);
-            io.push(report.io);
-        }
+        let (shards, memory, latencies, io) = responses
+            .into_iter()
+            .map(|(stats, it)| (stats, it.memory, it.latencies, it.io))
+            .collect();
         let panics = self.panics.snapshot();
         EngineStats {
             shards,

@@ -13,6 +13,8 @@ use crate::groups::{
     ClientId, Delivery, GroupOffsetError, GroupPollError, OwnershipEpoch, PartitionFastPathSlot,
 };
 
+const COMPLETED: &str = "a member's call was used after it had completed";
+
 /// A member's authorised call on one partition: the state needed to report its completion to the
 /// group.
 pub(super) struct AuthorizedMemberCall {
@@ -28,13 +30,8 @@ pub(super) struct AuthorizedMemberCall {
 /// auto-commit may have stored its offset.
 #[must_use = "the result contains the messages"]
 pub struct MemberPoll {
-    state: MemberPollState,
-}
-
-enum MemberPollState {
-    Refused(GroupPollError),
-    InFlight(InFlightPoll),
-    Done,
+    /// `None` once it has completed.
+    state: Option<Result<InFlightPoll, GroupPollError>>,
 }
 
 struct InFlightPoll {
@@ -54,46 +51,29 @@ struct PollCompletionGuard {
 
 impl MemberPoll {
     pub(super) fn refused(error: GroupPollError) -> MemberPoll {
-        MemberPoll { state: MemberPollState::Refused(error) }
+        MemberPoll { state: Some(Err(error)) }
     }
 
     pub(super) fn new(
         member_call: AuthorizedMemberCall,
-        offset_lookup: Option<Call<Option<u64>, OffsetError>>,
+        stored_offset_lookup: Option<Call<Option<u64>, OffsetError>>,
         poll: PollCall,
         auto_commit: bool,
     ) -> MemberPoll {
         let guard = PollCompletionGuard { member_call, auto_commit, is_completion_reported: false };
-        MemberPoll {
-            state: MemberPollState::InFlight(InFlightPoll {
-                poll,
-                stored_offset_lookup: offset_lookup,
-                guard,
-            }),
-        }
+        MemberPoll { state: Some(Ok(InFlightPoll { poll, stored_offset_lookup, guard })) }
     }
 
     /// Blocks until the poll completes.
     ///
     /// # Errors
     /// The errors of the poll, or `OnShard` if called on a shard's thread.
-    pub fn wait(mut self) -> Result<Records, GroupPollError> {
-        match std::mem::replace(&mut self.state, MemberPollState::Done) {
-            MemberPollState::Refused(error) => Err(error),
-            MemberPollState::InFlight(InFlightPoll {
-                poll,
-                stored_offset_lookup: offset_lookup,
-                guard,
-            }) => {
-                if let Some(offset_lookup) = offset_lookup {
-                    guard.record_offset_lookup(offset_lookup.wait());
-                }
-                guard.finish(poll.wait())
-            }
-            MemberPollState::Done => {
-                unreachable!("only an await ends it, and that has borrowed it")
-            }
+    pub fn wait(self) -> Result<Records, GroupPollError> {
+        let InFlightPoll { poll, stored_offset_lookup, guard } = self.state.expect(COMPLETED)?;
+        if let Some(lookup) = stored_offset_lookup {
+            guard.record_offset_lookup(lookup.wait());
         }
+        guard.finish(poll.wait())
     }
 }
 
@@ -103,28 +83,16 @@ impl Future for MemberPoll {
     /// # Panics
     /// If polled after it has completed.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        if let MemberPollState::InFlight(InFlightPoll {
-            poll,
-            stored_offset_lookup: offset_lookup,
-            guard,
-        }) = &mut self.state
-        {
-            if let Some(call) = offset_lookup {
-                guard.record_offset_lookup(ready!(Pin::new(call).poll(cx)));
-                *offset_lookup = None;
+        let mut result = None;
+        if let Some(Ok(InFlightPoll { poll, stored_offset_lookup, guard })) = &mut self.state {
+            if let Some(lookup) = stored_offset_lookup {
+                guard.record_offset_lookup(ready!(Pin::new(lookup).poll(cx)));
+                *stored_offset_lookup = None;
             }
-            let result = ready!(Pin::new(poll).poll(cx));
-            let MemberPollState::InFlight(in_flight) =
-                std::mem::replace(&mut self.state, MemberPollState::Done)
-            else {
-                unreachable!("it was going a moment ago")
-            };
-            return Poll::Ready(in_flight.guard.finish(result));
+            result = Some(ready!(Pin::new(poll).poll(cx)));
         }
-        match std::mem::replace(&mut self.state, MemberPollState::Done) {
-            MemberPollState::Refused(error) => Poll::Ready(Err(error)),
-            _ => panic!("MemberPoll polled after completion"),
-        }
+        let in_flight = self.state.take().expect(COMPLETED)?;
+        Poll::Ready(in_flight.guard.finish(result.expect("a poll in flight has ended")))
     }
 }
 
@@ -179,14 +147,11 @@ impl Drop for PollCompletionGuard {
 /// handover of the partition then waits for `Limits::group_patience`.
 #[must_use = "the result reports whether the offset was stored"]
 pub struct MemberStore {
-    state: OffsetStoreState,
+    /// `None` once it has completed.
+    state: Option<Result<InFlightStore, GroupOffsetError>>,
 }
 
-enum OffsetStoreState {
-    Refused(GroupOffsetError),
-    InFlight(Call<(), OffsetError>, OffsetStoreCompletionGuard),
-    Done,
-}
+type InFlightStore = (Call<(), OffsetError>, OffsetStoreCompletionGuard);
 
 /// Reports the stored offset to the group. If it is dropped first, it reports the offset as
 /// unknown.
@@ -198,41 +163,29 @@ pub(super) struct OffsetStoreCompletionGuard {
 
 impl MemberStore {
     pub(super) fn refused(error: GroupOffsetError) -> MemberStore {
-        MemberStore { state: OffsetStoreState::Refused(error) }
+        MemberStore { state: Some(Err(error)) }
     }
 
     pub(super) fn new(
         member_call: AuthorizedMemberCall,
-        offset: Option<u64>,
+        offset_to_store: Option<u64>,
         call: Call<(), OffsetError>,
     ) -> MemberStore {
         // A request that was rejected before it was sent changes nothing, so there is nothing to
         // report.
-        let is_reported = call.refusal().is_some();
-        MemberStore {
-            state: OffsetStoreState::InFlight(
-                call,
-                OffsetStoreCompletionGuard {
-                    member_call,
-                    offset_to_store: offset,
-                    is_completion_reported: is_reported,
-                },
-            ),
-        }
+        let is_completion_reported = call.refusal().is_some();
+        let guard =
+            OffsetStoreCompletionGuard { member_call, offset_to_store, is_completion_reported };
+        MemberStore { state: Some(Ok((call, guard))) }
     }
 
     /// Blocks until the update completes.
     ///
     /// # Errors
     /// The errors of the update, or `OnShard` if called on a shard's thread.
-    pub fn wait(mut self) -> Result<(), GroupOffsetError> {
-        match std::mem::replace(&mut self.state, OffsetStoreState::Done) {
-            OffsetStoreState::Refused(error) => Err(error),
-            OffsetStoreState::InFlight(call, guard) => guard.finish(call.wait()),
-            OffsetStoreState::Done => {
-                unreachable!("only an await ends it, and that has borrowed it")
-            }
-        }
+    pub fn wait(self) -> Result<(), GroupOffsetError> {
+        let (call, guard) = self.state.expect(COMPLETED)?;
+        guard.finish(call.wait())
     }
 }
 
@@ -243,16 +196,11 @@ impl Future for MemberStore {
     /// If polled after it has completed.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let result = match &mut self.state {
-            OffsetStoreState::InFlight(call, _) => Some(ready!(Pin::new(call).poll(cx))),
+            Some(Ok((call, _))) => Some(ready!(Pin::new(call).poll(cx))),
             _ => None,
         };
-        match (std::mem::replace(&mut self.state, OffsetStoreState::Done), result) {
-            (OffsetStoreState::Refused(error), _) => Poll::Ready(Err(error)),
-            (OffsetStoreState::InFlight(_, guard), Some(result)) => {
-                Poll::Ready(guard.finish(result))
-            }
-            _ => panic!("MemberStore polled after completion"),
-        }
+        let (_, guard) = self.state.take().expect(COMPLETED)?;
+        Poll::Ready(guard.finish(result.expect("an update in flight has ended")))
     }
 }
 

@@ -34,17 +34,14 @@ pub(crate) struct JobQueue<C> {
 
 impl<C> Default for JobQueue<C> {
     fn default() -> Self {
-        let jobs = VecDeque::new();
-        let replies = Vec::new();
-        JobQueue {
-            state: Mutex::new(JobQueueState {
-                jobs,
-                waker: None,
-                closed: false,
-                reply_slots: replies,
-                reply_slots_prune_threshold: 0,
-            }),
-        }
+        let state = JobQueueState {
+            jobs: VecDeque::new(),
+            waker: None,
+            closed: false,
+            reply_slots: Vec::new(),
+            reply_slots_prune_threshold: 0,
+        };
+        JobQueue { state: Mutex::new(state) }
     }
 }
 
@@ -158,17 +155,9 @@ pub(crate) struct UserTasks {
 struct TaskRegistry {
     closed: Cell<bool>,
     /// The waker of each live task, indexed by the task's slot.
-    slots: RefCell<Vec<TaskSlot>>,
+    slots: RefCell<Vec<Option<Waker>>>,
     free_slots: RefCell<Vec<usize>>,
-    live_task_count: Cell<usize>,
     shutdown_waker: RefCell<Option<Waker>>,
-}
-
-#[derive(Default)]
-enum TaskSlot {
-    #[default]
-    Free,
-    Occupied(Option<Waker>),
 }
 
 impl UserTasks {
@@ -209,14 +198,10 @@ impl UserTasks {
     /// immediately.
     pub(crate) async fn cancel_all(&self) {
         self.registry.closed.set(true);
-        let slots = std::mem::take(&mut *self.registry.slots.borrow_mut());
-        let wakers = slots.into_iter().filter_map(|slot| match slot {
-            TaskSlot::Occupied(waker) => waker,
-            TaskSlot::Free => None,
-        });
-        wakers.for_each(Waker::wake);
+        let wakers = Vec::from_iter(self.registry.slots.borrow_mut().iter_mut().map(Option::take));
+        wakers.into_iter().flatten().for_each(Waker::wake);
         poll_fn(|cx| {
-            if self.registry.live_task_count.get() == 0 {
+            if self.registry.is_empty() {
                 return Poll::Ready(());
             }
             self.registry.shutdown_waker.replace(Some(cx.waker().clone()));
@@ -228,26 +213,19 @@ impl UserTasks {
 
 impl TaskRegistry {
     fn allocate_slot(&self) -> usize {
-        self.live_task_count.set(self.live_task_count.get() + 1);
         let mut slots = self.slots.borrow_mut();
-        let slot = self.free_slots.borrow_mut().pop().unwrap_or_else(|| {
-            slots.push(TaskSlot::Free);
+        self.free_slots.borrow_mut().pop().unwrap_or_else(|| {
+            slots.push(None);
             slots.len() - 1
-        });
-        if let Some(entry) = slots.get_mut(slot) {
-            *entry = TaskSlot::Occupied(None);
-        }
-        slot
+        })
+    }
+
+    fn is_empty(&self) -> bool {
+        self.slots.borrow().len() == self.free_slots.borrow().len()
     }
 
     fn store_waker(&self, slot: usize, waker: &Waker) {
-        let mut slots = self.slots.borrow_mut();
-        if let Some(TaskSlot::Occupied(known)) = slots.get_mut(slot) {
-            match known {
-                Some(known) => known.clone_from(waker),
-                None => *known = Some(waker.clone()),
-            }
-        }
+        self.slots.borrow_mut()[slot].get_or_insert_with(|| waker.clone()).clone_from(waker);
     }
 }
 
@@ -259,14 +237,10 @@ struct TaskRegistration {
 
 impl Drop for TaskRegistration {
     fn drop(&mut self) {
-        let removed =
-            self.registry.slots.borrow_mut().get_mut(self.registry_slot_index).map(std::mem::take);
-        if removed.is_some() {
-            self.registry.free_slots.borrow_mut().push(self.registry_slot_index);
-        }
-        drop(removed);
-        self.registry.live_task_count.set(self.registry.live_task_count.get() - 1);
-        if self.registry.live_task_count.get() == 0 {
+        let waker = self.registry.slots.borrow_mut()[self.registry_slot_index].take();
+        self.registry.free_slots.borrow_mut().push(self.registry_slot_index);
+        drop(waker);
+        if self.registry.is_empty() {
             let waiter = self.registry.shutdown_waker.take();
             waiter.into_iter().for_each(Waker::wake);
         }
