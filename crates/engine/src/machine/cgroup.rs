@@ -61,6 +61,13 @@ pub struct Cgroup {
 /// down to a page of up to 64 KiB.
 const V1_UNLIMITED_MEMORY_THRESHOLD: u64 = i64::MAX as u64 - 65_535;
 
+const V1_IO_LIMIT_FILES: [&str; 4] = [
+    "blkio.throttle.read_bps_device",
+    "blkio.throttle.write_bps_device",
+    "blkio.throttle.read_iops_device",
+    "blkio.throttle.write_iops_device",
+];
+
 impl Cgroup {
     /// Reads this process's limits from `/sys/fs/cgroup`.
     pub fn look() -> Cgroup {
@@ -79,35 +86,49 @@ impl Cgroup {
                 rest.split_once(':')
             })
             .collect();
-        let v2 = V2Hierarchy::find(root, &lines);
-        let v1 = V1Hierarchies { root, controllers_and_group_paths: &lines };
-        let mut cgroup = Cgroup {
-            version: None,
-            memory_bytes: strictest(v2.memory_limit("memory.max"), v1.memory_limit()),
-            memory_high_bytes: v2.memory_limit("memory.high"),
-            cpus: strictest(v2.cpu_quota(), v1.cpu_quota()),
-            cpuset: v2.cpuset().or_else(|| v1.cpuset()),
-            io: v2.io_limits().or_else(|| v1.io_limits()),
-            spare_tasks: strictest(
-                spare_tasks(&v2.group_and_ancestor_dirs),
-                spare_tasks(&v1.group_and_ancestor_dirs("pids")),
-            ),
-        };
-        cgroup.version = match (v2.has_controllers(), v1.has_controllers()) {
-            (true, true) => Some("v1 and v2"),
-            (true, false) => Some("v2"),
-            (false, true) => Some("v1"),
-            (false, false) => None,
-        };
-        cgroup
+        let v2 = v2_dirs(root, &lines);
+        let v1 = |controller| v1_dirs(root, &lines, controller);
+        let has_v1 = ["memory", "cpu", "blkio"].into_iter().any(|it| !v1(it).is_empty());
+        let has_v2 = first_file(&v2, &["cgroup.controllers"]).is_some();
+        let v2_memory = |name| limits(&v2, move |dir| v2_limit(dir, name));
+        Cgroup {
+            version: match (has_v1, has_v2) {
+                (true, true) => Some("v1 and v2"),
+                (true, false) => Some("v1"),
+                (false, true) => Some("v2"),
+                (false, false) => None,
+            },
+            memory_bytes: v2_memory("memory.max")
+                .chain(limits(&v1("memory"), v1_memory_limit))
+                .reduce(Quota::min),
+            memory_high_bytes: v2_memory("memory.high").reduce(Quota::min),
+            cpus: limits(&v2, v2_cpu_quota)
+                .chain(limits(&v1("cpu"), v1_cpu_quota))
+                .reduce(Quota::min),
+            cpuset: first_file(&v2, &["cpuset.cpus.effective"])
+                .or_else(|| first_file(&v1("cpuset"), &["cpuset.effective_cpus", "cpuset.cpus"])),
+            io: io_limit_lines(&v2, &["io.max"])
+                .or_else(|| io_limit_lines(&v1("blkio"), &V1_IO_LIMIT_FILES)),
+            spare_tasks: limits(&[&v2[..], &v1("pids")].concat(), spare_tasks).reduce(Quota::min),
+        }
     }
 }
 
-fn strictest<T: Copy + PartialOrd>(a: Option<Quota<T>>, b: Option<Quota<T>>) -> Option<Quota<T>> {
-    match (a, b) {
-        (Some(a), Some(b)) => Some(a.min(b)),
-        (a, b) => a.or(b),
-    }
+/// Returns the directories of the group and its ancestors in cgroup v2, which has one tree for all
+/// controllers.
+fn v2_dirs(root: &Path, lines: &[(&str, &str)]) -> Vec<PathBuf> {
+    let group = lines.iter().find(|(controllers, _)| controllers.is_empty());
+    let mounts = [root.to_owned(), root.join("unified")];
+    let mount = mounts.iter().find(|mount| mount.join("cgroup.controllers").exists());
+    mount.zip(group).map(|(mount, (_, path))| group_and_ancestors(mount, path)).unwrap_or_default()
+}
+
+/// The same for cgroup v1, which has one tree per controller or set of controllers.
+fn v1_dirs(root: &Path, lines: &[(&str, &str)], controller: &str) -> Vec<PathBuf> {
+    let line = lines.iter().find(|(all, _)| all.split(',').any(|one| one == controller));
+    let Some((controllers, group)) = line else { return Vec::new() };
+    let mount = [root.join(controllers), root.join(controller)].into_iter().find(|it| it.is_dir());
+    mount.map(|mount| group_and_ancestors(&mount, group)).unwrap_or_default()
 }
 
 /// Returns a group's directory and its ancestors, up to the mount point.
@@ -119,23 +140,21 @@ fn group_and_ancestors(mount: &Path, group: &str) -> Vec<PathBuf> {
     own.ancestors().take_while(|dir| dir.starts_with(mount)).map(Path::to_owned).collect()
 }
 
-/// Applies `parse` to each directory, and returns the strictest limit.
-fn strictest_in_dirs<T: Copy + PartialOrd>(
-    dirs: &[PathBuf],
-    parse: impl Fn(&Path) -> Option<Quota<T>>,
-) -> Option<Quota<T>> {
-    dirs.iter().filter_map(|dir| parse(dir)).reduce(Quota::min)
+/// Returns the limits that `parse` finds in `dirs`.
+fn limits<T>(dirs: &[PathBuf], parse: impl Fn(&Path) -> Option<T>) -> impl Iterator<Item = T> {
+    dirs.iter().filter_map(move |dir| parse(dir))
 }
 
-/// Returns the fewest tasks that any of these groups may still start.
-fn spare_tasks(dirs: &[PathBuf]) -> Option<Quota<u64>> {
-    strictest_in_dirs(dirs, |dir| match read_trimmed_file(dir.join("pids.max"))?.as_str() {
-        "max" => Some(Quota::Max),
-        limit => {
-            let used = read_trimmed_file(dir.join("pids.current")).and_then(|it| it.parse().ok());
-            Some(Quota::At(limit.parse::<u64>().ok()?.saturating_sub(used.unwrap_or(0))))
-        }
-    })
+/// Returns the text of the first of the files `names` in the nearest directory that has one.
+fn first_file(dirs: &[PathBuf], names: &[&str]) -> Option<String> {
+    dirs.iter().find_map(|dir| names.iter().find_map(|name| read_trimmed_file(dir.join(name))))
+}
+
+/// Returns how many tasks the group may still start. Both versions use the same files.
+fn spare_tasks(dir: &Path) -> Option<Quota<u64>> {
+    let Quota::At(limit) = v2_limit(dir, "pids.max")? else { return Some(Quota::Max) };
+    let used = read_trimmed_file(dir.join("pids.current")).and_then(|it| it.parse().ok());
+    Some(Quota::At(limit.saturating_sub(used.unwrap_or(0))))
 }
 
 /// Returns the lines of the I/O limit files in these directories, or `None` if no directory has
@@ -153,126 +172,37 @@ fn io_limit_lines(dirs: &[PathBuf], names: &[&str]) -> Option<Vec<String>> {
     })
 }
 
-/// The cgroup v2 hierarchy: one tree for all controllers.
-struct V2Hierarchy {
-    group_and_ancestor_dirs: Vec<PathBuf>,
-}
-
-impl V2Hierarchy {
-    fn find(root: &Path, lines: &[(&str, &str)]) -> V2Hierarchy {
-        let group = lines.iter().find(|(controllers, _)| controllers.is_empty());
-        let mount = [root.to_owned(), root.join("unified")]
-            .into_iter()
-            .find(|mount| mount.join("cgroup.controllers").exists());
-        let dirs = mount.zip(group).map(|(mount, (_, path))| group_and_ancestors(&mount, path));
-        V2Hierarchy { group_and_ancestor_dirs: dirs.unwrap_or_default() }
-    }
-
-    fn has_controllers(&self) -> bool {
-        self.group_and_ancestor_dirs
-            .iter()
-            .any(|dir| read_trimmed_file(dir.join("cgroup.controllers")).is_some())
-    }
-
-    fn memory_limit(&self, name: &str) -> Option<Quota<u64>> {
-        strictest_in_dirs(&self.group_and_ancestor_dirs, |dir| {
-            match read_trimmed_file(dir.join(name))?.as_str() {
-                "max" => Some(Quota::Max),
-                bytes => bytes.parse().ok().map(Quota::At),
-            }
-        })
-    }
-
-    /// Parses `cpu.max`, which holds the quota and the period in microseconds.
-    fn cpu_quota(&self) -> Option<Quota<f64>> {
-        strictest_in_dirs(&self.group_and_ancestor_dirs, |dir| {
-            let text = read_trimmed_file(dir.join("cpu.max"))?;
-            match text.split_once(' ')? {
-                ("max", _) => Some(Quota::Max),
-                (quota, period) => parse_cpu_quota(quota, period),
-            }
-        })
-    }
-
-    fn cpuset(&self) -> Option<String> {
-        self.group_and_ancestor_dirs
-            .iter()
-            .find_map(|dir| read_trimmed_file(dir.join("cpuset.cpus.effective")))
-    }
-
-    fn io_limits(&self) -> Option<Vec<String>> {
-        io_limit_lines(&self.group_and_ancestor_dirs, &["io.max"])
+fn v2_limit(dir: &Path, name: &str) -> Option<Quota<u64>> {
+    match read_trimmed_file(dir.join(name))?.as_str() {
+        "max" => Some(Quota::Max),
+        number => number.parse().ok().map(Quota::At),
     }
 }
 
-/// The cgroup v1 hierarchies: one tree per controller or set of controllers.
-struct V1Hierarchies<'a> {
-    root: &'a Path,
-    controllers_and_group_paths: &'a [(&'a str, &'a str)],
+/// Parses `cpu.max`, which holds the quota and the period in microseconds.
+fn v2_cpu_quota(dir: &Path) -> Option<Quota<f64>> {
+    match read_trimmed_file(dir.join("cpu.max"))?.split_once(' ')? {
+        ("max", _) => Some(Quota::Max),
+        (quota, period) => parse_cpu_quota(quota, period),
+    }
 }
 
-impl V1Hierarchies<'_> {
-    fn group_and_ancestor_dirs(&self, controller: &str) -> Vec<PathBuf> {
-        let line = self
-            .controllers_and_group_paths
-            .iter()
-            .find(|(controllers, _)| controllers.split(',').any(|one| one == controller));
-        let Some((controllers, group)) = line else { return Vec::new() };
-        let mount = [*controllers, controller]
-            .into_iter()
-            .map(|name| self.root.join(name))
-            .find(|mount| mount.is_dir());
-        mount.map(|mount| group_and_ancestors(&mount, group)).unwrap_or_default()
-    }
+fn v1_memory_limit(dir: &Path) -> Option<Quota<u64>> {
+    let own: u64 = read_trimmed_file(dir.join("memory.limit_in_bytes"))?.parse().ok()?;
+    // A container cannot see its parents' directories, but their limit shows here.
+    let stat = read_trimmed_file(dir.join("memory.stat")).unwrap_or_default();
+    let inherited =
+        stat.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit ")?.parse().ok());
+    let bytes = own.min(inherited.unwrap_or(own));
+    Some(if bytes >= V1_UNLIMITED_MEMORY_THRESHOLD { Quota::Max } else { Quota::At(bytes) })
+}
 
-    fn has_controllers(&self) -> bool {
-        ["memory", "cpu", "blkio"]
-            .iter()
-            .any(|controller| !self.group_and_ancestor_dirs(controller).is_empty())
+fn v1_cpu_quota(dir: &Path) -> Option<Quota<f64>> {
+    let quota = read_trimmed_file(dir.join("cpu.cfs_quota_us"))?;
+    if quota.starts_with('-') {
+        return Some(Quota::Max);
     }
-
-    fn memory_limit(&self) -> Option<Quota<u64>> {
-        strictest_in_dirs(&self.group_and_ancestor_dirs("memory"), |dir| {
-            let own: u64 = read_trimmed_file(dir.join("memory.limit_in_bytes"))?.parse().ok()?;
-            // A container cannot see its parents' directories, but their limit shows here.
-            let stat = read_trimmed_file(dir.join("memory.stat")).unwrap_or_default();
-            let inherited = stat
-                .lines()
-                .find_map(|line| line.strip_prefix("hierarchical_memory_limit ")?.parse().ok());
-            let bytes = own.min(inherited.unwrap_or(own));
-            Some(if bytes >= V1_UNLIMITED_MEMORY_THRESHOLD { Quota::Max } else { Quota::At(bytes) })
-        })
-    }
-
-    fn cpu_quota(&self) -> Option<Quota<f64>> {
-        strictest_in_dirs(&self.group_and_ancestor_dirs("cpu"), |dir| {
-            let quota = read_trimmed_file(dir.join("cpu.cfs_quota_us"))?;
-            if quota.starts_with('-') {
-                return Some(Quota::Max);
-            }
-            parse_cpu_quota(&quota, &read_trimmed_file(dir.join("cpu.cfs_period_us"))?)
-        })
-    }
-
-    fn cpuset(&self) -> Option<String> {
-        let dirs = self.group_and_ancestor_dirs("cpuset");
-        dirs.iter().find_map(|dir| {
-            read_trimmed_file(dir.join("cpuset.effective_cpus"))
-                .or_else(|| read_trimmed_file(dir.join("cpuset.cpus")))
-        })
-    }
-
-    fn io_limits(&self) -> Option<Vec<String>> {
-        io_limit_lines(
-            &self.group_and_ancestor_dirs("blkio"),
-            &[
-                "blkio.throttle.read_bps_device",
-                "blkio.throttle.write_bps_device",
-                "blkio.throttle.read_iops_device",
-                "blkio.throttle.write_iops_device",
-            ],
-        )
-    }
+    parse_cpu_quota(&quota, &read_trimmed_file(dir.join("cpu.cfs_period_us"))?)
 }
 
 fn parse_cpu_quota(quota: &str, period: &str) -> Option<Quota<f64>> {
