@@ -208,7 +208,7 @@ impl CatalogWriter {
     /// Commits rows without incrementing the change count, because a counted change would be
     /// published to the bucket again.
     fn commit_without_incrementing_change_count(&self, rows: Vec<Row>) -> Result<(), CatalogError> {
-        self.store.commit(&rows, || self.model().rows())?;
+        self.store.commit(&rows, &|| self.model().rows())?;
         let mut model = self.model.write();
         rows.into_iter().try_for_each(|row| model.apply(row)).map_err(CatalogError::damaged)
     }

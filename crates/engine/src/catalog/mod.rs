@@ -218,7 +218,7 @@ impl CatalogWriter {
                 plan.ended_incarnations.iter().map(|it| row::Row::BucketTombstone(it.incarnation)),
             );
         }
-        self.store.commit(&plan.rows, || self.model().rows())?;
+        self.store.commit(&plan.rows, &|| self.model().rows())?;
         let mut model = self.model.write();
         model.apply_planned(std::mem::take(&mut plan.rows));
         self.change_count.fetch_add(1, Ordering::Release);

@@ -22,8 +22,8 @@ use corelog_io::{IoError, IoOp, replaced_error};
 use corelog_runtime::Identity;
 use redb::backends::{FileBackend, InMemoryBackend};
 use redb::{
-    Builder, Database, Durability, Key, ReadableDatabase, ReadableTable, StorageBackend,
-    TableDefinition, TableError, Value, WriteTransaction,
+    Builder, Database, Durability, Key, ReadOnlyTable, ReadableDatabase, ReadableTable,
+    StorageBackend, TableDefinition, TableError, Value, WriteTransaction,
 };
 
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
@@ -134,11 +134,12 @@ impl CatalogStore {
         let read = database.begin_read().map_err(|e| self.convert_error(e))?;
         let mut rows = Vec::new();
         let meta = read.open_table(META).map_err(|e| self.convert_error(e))?;
-        let number = |key| {
-            let value =
-                meta.get(key).map_err(|e| self.convert_error(e))?.map(|value| value.value());
-            value.ok_or_else(|| self.damaged_error(format!("it has no {key}")))
+        let optional = |key| match meta.get(key) {
+            Ok(found) => Ok(found.map(|value| value.value())),
+            Err(error) => Err(self.convert_error(error)),
         };
+        let number =
+            |key| optional(key)?.ok_or_else(|| self.damaged_error(format!("it has no {key}")));
         let first = number(meta::FIRST_INCARNATION)?;
         let next = number(meta::NEXT_INCARNATION)?;
         if first > next {
@@ -148,108 +149,76 @@ impl CatalogStore {
         }
         rows.extend([Row::FirstIncarnation(first), Row::NextIncarnation(next)]);
 
-        let created = meta.get(meta::CREATED_BELOW).map_err(|e| self.convert_error(e))?;
-        rows.extend(created.map(|below| Row::DirectoriesCreatedBelowIncarnation(below.value())));
-        if number(meta::VERSION)? > VERSION_MIN {
-            let deleted =
-                read.open_table(DIRECTORY_TOMBSTONES).map_err(|e| self.convert_error(e))?;
-            for row in deleted.iter().map_err(|e| self.convert_error(e))? {
-                let (partition, incarnation) = row.map_err(|e| self.convert_error(e))?.0.value();
-                rows.push(Row::DirectoryTombstone(EndedIncarnation {
-                    id: row_key::unpack_partition(partition),
-                    incarnation,
-                }));
-            }
+        rows.extend(optional(meta::CREATED_BELOW)?.map(Row::DirectoriesCreatedBelowIncarnation));
+        let version = number(meta::VERSION)?;
+        if version > VERSION_MIN {
+            self.read_table(read.open_table(DIRECTORY_TOMBSTONES), &mut rows, |key, ()| {
+                let id = row_key::unpack_partition(key.0);
+                Ok(Row::DirectoryTombstone(EndedIncarnation { id, incarnation: key.1 }))
+            })?;
         }
-        if number(meta::VERSION)? > VERSION_JOURNALED {
+        if version > VERSION_JOURNALED {
             rows.push(Row::AppliedLogIndex(number(meta::APPLIED_INDEX)?));
         }
-        if number(meta::VERSION)? > VERSION_UNJOURNALED {
-            if let Some(count) = meta.get(meta::JOURNAL_COUNT).map_err(|e| self.convert_error(e))? {
-                let count = u16::try_from(count.value());
-                let count =
-                    count.map_err(|_| self.damaged_error("it has too many journals".into()))?;
-                rows.push(Row::JournalFileCount(count.into()));
+        if version > VERSION_UNJOURNALED {
+            if let Some(count) = optional(meta::JOURNAL_COUNT)? {
+                let too_many = |_| self.damaged_error("it has too many journals".into());
+                rows.push(Row::JournalFileCount(u16::try_from(count).map_err(too_many)?.into()));
             }
-            let pending_directories =
-                read.open_table(PENDING_DIRECTORIES).map_err(|e| self.convert_error(e))?;
-            for row in pending_directories.iter().map_err(|e| self.convert_error(e))? {
-                rows.push(Row::DirectoryCreationPending(
-                    row.map_err(|e| self.convert_error(e))?.0.value(),
-                ));
-            }
+            self.read_table(read.open_table(PENDING_DIRECTORIES), &mut rows, |key, ()| {
+                Ok(Row::DirectoryCreationPending(key))
+            })?;
         }
-        if meta.get(meta::BUCKET_CLAIM[0]).map_err(|e| self.convert_error(e))?.is_some() {
+        if optional(meta::BUCKET_CLAIM[0])?.is_some() {
             let [owner, sequence, generation, fenced] = meta::BUCKET_CLAIM.map(number);
-            let owner = owner?;
-            let sequence = sequence?;
-            let generation = generation?;
             rows.push(Row::BucketClaim(BucketOwnerClaim {
-                owner_id: owner,
-                published_sequence: sequence,
-                generation,
+                owner_id: owner?,
+                published_sequence: sequence?,
+                generation: generation?,
                 is_fenced: fenced? != 0,
             }));
         }
         match read.open_table(BUCKET_TOMBSTONES) {
             Err(TableError::TableDoesNotExist(_)) => {}
-            ended => {
-                for row in ended
-                    .map_err(|e| self.convert_error(e))?
-                    .iter()
-                    .map_err(|e| self.convert_error(e))?
-                {
-                    rows.push(Row::BucketTombstone(
-                        row.map_err(|e| self.convert_error(e))?.0.value(),
-                    ));
-                }
-            }
+            table => self.read_table(table, &mut rows, |key, ()| Ok(Row::BucketTombstone(key)))?,
         }
         match read.open_table(DELETION_GRACE_PERIOD_STARTS) {
             Err(TableError::TableDoesNotExist(_)) => {}
-            since => {
-                for row in since
-                    .map_err(|e| self.convert_error(e))?
-                    .iter()
-                    .map_err(|e| self.convert_error(e))?
-                {
-                    let (incarnation, us) = row.map_err(|e| self.convert_error(e))?;
-                    rows.push(Row::DeletionGracePeriodStart(incarnation.value(), us.value()));
-                }
-            }
+            table => self.read_table(table, &mut rows, |key, us| {
+                Ok(Row::DeletionGracePeriodStart(key, us))
+            })?,
         }
-        let streams = read.open_table(STREAMS).map_err(|e| self.convert_error(e))?;
-        for row in streams.iter().map_err(|e| self.convert_error(e))? {
-            let (id, record) = row.map_err(|e| self.convert_error(e))?;
-            let record =
-                StreamRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
-            rows.push(Row::Stream { id: id.value(), record: Some(record) });
-        }
-        let topics = read.open_table(TOPICS).map_err(|e| self.convert_error(e))?;
-        for row in topics.iter().map_err(|e| self.convert_error(e))? {
-            let (topic, record) = row.map_err(|e| self.convert_error(e))?;
-            let TopicKey { stream, topic: id } = TopicKey::unpack(topic.value());
-            let record =
-                TopicRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
-            rows.push(Row::Topic { stream, id, record: Some(record) });
-        }
-        let partitions = read.open_table(PARTITIONS).map_err(|e| self.convert_error(e))?;
-        for row in partitions.iter().map_err(|e| self.convert_error(e))? {
-            let (partition, record) = row.map_err(|e| self.convert_error(e))?;
-            let record =
-                PartitionRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
-            let id = row_key::unpack_partition(partition.value());
-            rows.push(Row::Partition { id, record: Some(record) });
-        }
-        let groups = read.open_table(GROUPS).map_err(|e| self.convert_error(e))?;
-        for row in groups.iter().map_err(|e| self.convert_error(e))? {
-            let (group, record) = row.map_err(|e| self.convert_error(e))?;
-            let GroupId { stream, topic, group: id } = row_key::unpack_group(group.value());
-            let record =
-                GroupRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
-            rows.push(Row::Group { stream, topic, id, record: Some(record) });
-        }
+        self.read_table(read.open_table(STREAMS), &mut rows, |id, bytes| {
+            Ok(Row::Stream { id, record: Some(StreamRecord::decode(bytes)?) })
+        })?;
+        self.read_table(read.open_table(TOPICS), &mut rows, |key, bytes| {
+            let TopicKey { stream, topic: id } = TopicKey::unpack(key);
+            Ok(Row::Topic { stream, id, record: Some(TopicRecord::decode(bytes)?) })
+        })?;
+        self.read_table(read.open_table(PARTITIONS), &mut rows, |key, bytes| {
+            let id = row_key::unpack_partition(key);
+            Ok(Row::Partition { id, record: Some(PartitionRecord::decode(bytes)?) })
+        })?;
+        self.read_table(read.open_table(GROUPS), &mut rows, |key, bytes| {
+            let GroupId { stream, topic, group: id } = row_key::unpack_group(key);
+            Ok(Row::Group { stream, topic, id, record: Some(GroupRecord::decode(bytes)?) })
+        })?;
         Ok(rows)
+    }
+
+    /// Adds a row to `rows` for each entry of `table`, in the order of its keys.
+    fn read_table<K: Key + 'static, V: Value + 'static>(
+        &self,
+        table: Result<ReadOnlyTable<K, V>, TableError>,
+        rows: &mut Vec<Row>,
+        decode: impl Fn(K::SelfType<'_>, V::SelfType<'_>) -> Result<Row, CatalogError>,
+    ) -> Result<(), CatalogError> {
+        let table = table.map_err(|e| self.convert_error(e))?;
+        for entry in table.iter().map_err(|e| self.convert_error(e))? {
+            let (key, value) = entry.map_err(|e| self.convert_error(e))?;
+            rows.push(decode(key.value(), value.value()).map_err(|e| self.add_path_to_error(e))?);
+        }
+        Ok(())
     }
 
     /// Writes `rows` in one atomic, durable transaction. `all_rows` returns every row of the
@@ -258,19 +227,6 @@ impl CatalogStore {
     /// After an error the file may contain the whole change until it is rewritten. The rewrite is
     /// attempted immediately, and again with each later change.
     pub(super) fn commit(
-        &self,
-        rows: &[Row],
-        all_rows: impl Fn() -> Vec<Row>,
-    ) -> Result<(), CatalogError> {
-        self.commit_dyn(rows, &all_rows)
-    }
-
-    /// Whether the file may contain a change that has failed.
-    pub(super) fn may_hold_failed_change(&self) -> bool {
-        self.database.borrow().is_none()
-    }
-
-    fn commit_dyn(
         &self,
         rows: &[Row],
         all_rows: &dyn Fn() -> Vec<Row>,
@@ -304,6 +260,11 @@ impl CatalogStore {
         }
         disk_reserve::reserve_disk_space(&self.path);
         changed.map_err(|error| self.convert_error(error))
+    }
+
+    /// Whether the file may contain a change that has failed.
+    pub(super) fn may_hold_failed_change(&self) -> bool {
+        self.database.borrow().is_none()
     }
 
     /// Whether the next startup would find the open file. Returns false if it was removed, so that it
@@ -572,7 +533,7 @@ mod tests {
         let open = || CatalogWriter::open(&path, Default::default(), EventLogger::for_test());
         let writer = open().unwrap();
         // The change reaches the file but not the model, and the rewrite fails.
-        writer.store.commit(&[Row::JournalFileCount(2)], Vec::new).unwrap();
+        writer.store.commit(&[Row::JournalFileCount(2)], &Vec::new).unwrap();
         writer.store.database.take();
         writer.set_journal_file_count(0).unwrap();
         drop(writer);
