@@ -10,7 +10,7 @@ use std::time::Duration;
 use corelog_io::sim::{Fault, Sim};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_shard::ClientLimits;
-use corelog_storage::{Ack, LogConfig};
+use corelog_storage::Ack;
 
 /// Guards against two appends getting the same offset (CON-5 in `known-failures.md`). Sixteen tasks
 /// append to one partition, each at its own pace. Offsets must be unique and consecutive, each
@@ -56,11 +56,11 @@ fn concurrent_appends_to_one_partition_get_unique_consecutive_offsets() {
             let mut acknowledged = acknowledged.take();
             acknowledged.sort_unstable();
             let client = shards.client(&ClientLimits::default());
-            let stored = message_numbers(&client.poll(id(0), query_from(0)).await.unwrap());
-            let expected: Vec<_> = (0..).zip(stored.iter().copied()).collect();
+            let found = stored(&client, id(0)).await;
+            let expected: Vec<_> = (0..).zip(found.iter().copied()).collect();
             assert_eq!(acknowledged, expected, "seed {seed}");
             let mut next = [0; TASKS as usize];
-            for number in stored {
+            for number in found {
                 let task = (number / APPENDS_PER_TASK) as usize;
                 assert_eq!(number % APPENDS_PER_TASK, next[task], "seed {seed}, task {task}");
                 next[task] += 1;
@@ -76,10 +76,7 @@ fn concurrent_appends_to_one_partition_get_unique_consecutive_offsets() {
 /// shard nor polls of the slow partition, and the waiting appends must share syncs.
 #[test]
 fn a_slow_sync_delays_only_the_appends_that_wait_for_it() {
-    let sim = Sim::new(3);
-    sim.run(async {
-        let shards = start_with_partitions(&sim, 1, 2).await;
-        let client = shards.client(&ClientLimits::default());
+    run_with_partitions(3, 1, 2, async |sim, shards, client| {
         // The first append waits for space allocation, which is not under test.
         client.append(id(0), batch([99]), Ack::Written).await.unwrap();
         let delay = Fault::delay(Duration::from_millis(200)).of(IoOp::Sync).on("/2-0/").for_ever();
@@ -111,10 +108,7 @@ fn a_slow_sync_delays_only_the_appends_that_wait_for_it() {
 #[test]
 fn concurrent_flushes_store_each_batch_exactly_once() {
     for seed in 0..10 {
-        let sim = Sim::new(seed);
-        sim.run(async {
-            let shards = start_with_partitions(&sim, 1, 1).await;
-            let client = shards.client(&ClientLimits::default());
+        run_with_partitions(seed, 1, 1, async |sim, shards, client| {
             let spawn = sim.platform().spawn().clone();
             let done = Rc::new(RefCell::new(0));
             for task in 0..8_u64 {
@@ -140,11 +134,11 @@ fn concurrent_flushes_store_each_batch_exactly_once() {
                 spawn.yield_now().await;
             }
             close_shards(&shards).await;
-            let shards = start_with_partitions(&sim, 1, 1).await;
+            let shards = start_with_partitions(sim, 1, 1).await;
             let client = shards.client(&ClientLimits::default());
-            let mut stored = message_numbers(&client.poll(id(0), query_from(0)).await.unwrap());
-            stored.sort_unstable();
-            assert_eq!(stored, (0..80).collect::<Vec<_>>(), "seed {seed}");
+            let mut found = stored(&client, id(0)).await;
+            found.sort_unstable();
+            assert_eq!(found, (0..80).collect::<Vec<_>>(), "seed {seed}");
         });
     }
 }
@@ -154,12 +148,7 @@ fn concurrent_flushes_store_each_batch_exactly_once() {
 /// they must stay readable.
 #[test]
 fn poll_results_that_a_reader_still_holds_block_neither_segment_rollover_nor_close() {
-    let sim = Sim::new(4);
-    sim.run(async {
-        let shards = start_shards(&sim, 1, &corelog_shard::ShardLimits::default());
-        let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
-        shards.open(id(0), location_of(id(0)), config).await.unwrap();
-        let client = shards.client(&ClientLimits::default());
+    run_with_partitions(4, 1, 1, async |sim, shards, client| {
         client.append(id(0), batch(0..100), Ack::Durable).await.unwrap();
         let held = client.poll(id(0), query_from(0)).await.unwrap();
         let start = sim.clock().now_us();

@@ -1,9 +1,7 @@
 //! Tests of polls that are served inline from memory, without a task.
 
 use std::cell::Cell;
-use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use corelog_io::sim::{Sim, SimPlatform};
@@ -30,13 +28,6 @@ fn run_with_shard_context(test: impl AsyncFnOnce(ShardContext<SimPlatform, CopyO
 
 fn auto_commit_query(from: From) -> PollQuery {
     PollQuery { commit: Some(CONSUMER), ..PollQuery::new(from, 2, usize::MAX) }
-}
-
-fn now_or_never<T>(call: impl Future<Output = T>) -> Option<T> {
-    match pin!(call).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(result) => Some(result),
-        Poll::Pending => None,
-    }
 }
 
 #[test]

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use crate::common::*;
+use corelog_io::Clock;
 use corelog_io::sim::Sim;
-use corelog_io::{Clock, Platform};
-use corelog_shard::{
-    Call, Client, ClientLimits, PollError, Records, ShardLimits, ShardStats, Shards,
-};
+use corelog_shard::{Call, Client, PollError, Records, ShardLimits, ShardStats, Shards};
 use corelog_storage::{Ack, PollQuery};
 
 const LONG_POLL_COUNT: u32 = 1000;
@@ -20,7 +18,7 @@ fn long_poll_query(offset: u64, max_wait: Duration) -> PollQuery {
 }
 
 async fn sleep(sim: &Sim, time: Duration) {
-    sim.platform().clock().sleep(time).await;
+    sim.clock().sleep(time).await;
 }
 
 async fn stats(shards: &Shards) -> ShardStats {
@@ -38,26 +36,23 @@ async fn start_long_polls(sim: &Sim, client: &Client, end: u64) -> Vec<PendingPo
 
 #[test]
 fn idle_long_polls_cost_nothing_and_an_append_wakes_only_its_partitions_poll() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let shards = start_with_partitions(&sim, 1, LONG_POLL_COUNT).await;
-        let client = shards.client(&ClientLimits::default());
-        sleep(&sim, Duration::from_secs(5)).await;
+    run_with_partitions(1, 1, LONG_POLL_COUNT, async |sim, shards, client| {
+        sleep(sim, Duration::from_secs(5)).await;
         let before = sim.steps();
-        sleep(&sim, HOUR).await;
+        sleep(sim, HOUR).await;
         let with_none = sim.steps() - before;
 
-        let mut calls = start_long_polls(&sim, &client, 0).await;
+        let mut calls = start_long_polls(sim, &client, 0).await;
         assert_eq!(stats(&shards).await.polls_in_flight, LONG_POLL_COUNT as usize);
         let before = sim.steps();
-        sleep(&sim, HOUR).await;
+        sleep(sim, HOUR).await;
         assert_eq!(sim.steps() - before, with_none, "an hour of waiting ran tasks");
 
         // Compare the cost of an append with and without a long poll on its partition.
         let steps_of_append = async |partition| {
             let before = sim.steps();
             client.append(id(partition), batch([7]), Ack::Written).await.unwrap();
-            sleep(&sim, Duration::from_secs(5)).await;
+            sleep(sim, Duration::from_secs(5)).await;
             sim.steps() - before
         };
         let woken = calls.remove(0);
@@ -81,14 +76,9 @@ fn idle_long_polls_cost_nothing_and_an_append_wakes_only_its_partitions_poll() {
 #[test]
 fn a_cancelled_long_poll_promptly_frees_its_in_flight_slot() {
     for mailbox_requests in [1, 4, 64] {
-        let sim = Sim::new(2);
-        sim.run(async {
-            let limits =
-                ShardLimits { polls_in_flight: 8, mailbox_requests, ..ShardLimits::default() };
-            let shards = start_shards(&sim, 1, &limits);
-            shards.open(id(0), location_of(id(0)), config()).await.unwrap();
-            let client = shards.client(&ClientLimits::default());
-            let settle = || sleep(&sim, Duration::from_millis(10));
+        let limits = ShardLimits { polls_in_flight: 8, mailbox_requests, ..ShardLimits::default() };
+        run_with_limits(2, &limits, async |sim, shards, client| {
+            let settle = || sleep(sim, Duration::from_millis(10));
             for _ in 0..50 {
                 let mut calls = Vec::new();
                 for _ in 0..8 {
@@ -116,20 +106,17 @@ fn a_cancelled_long_poll_promptly_frees_its_in_flight_slot() {
 
 #[test]
 fn cancelling_a_long_poll_does_not_cancel_others() {
-    let sim = Sim::new(3);
-    sim.run(async {
-        let shards = start_with_partitions(&sim, 1, 1).await;
-        let client = shards.client(&ClientLimits::default());
+    run_with_partitions(3, 1, 1, async |sim, shards, client| {
         for number in 0..200_u64 {
             let mut calls: Vec<_> =
                 (0..5).map(|_| client.poll(id(0), long_poll_query(number, HOUR))).collect();
             if number % 2 == 0 {
-                sleep(&sim, Duration::from_millis(5)).await;
+                sleep(sim, Duration::from_millis(5)).await;
             }
             drop(calls.remove((number % 5) as usize));
             // This poll may reuse the reply slot of the poll that was just cancelled.
             calls.push(client.poll(id(0), long_poll_query(number, HOUR)));
-            sleep(&sim, Duration::from_millis(number % 3)).await;
+            sleep(sim, Duration::from_millis(number % 3)).await;
             client.append(id(0), batch([number]), Ack::Appended).await.unwrap();
             for call in calls {
                 assert_eq!(message_numbers(&call.await.unwrap()), [number]);

@@ -3,11 +3,9 @@
 
 use crate::common::*;
 
-use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::Poll;
 use std::thread;
 
 use corelog_io::sim::Sim;
@@ -15,33 +13,9 @@ use corelog_shard::{
     ClientLimits, PollError, ShardLimits, Shards, WatermarksCall, poll_own_mailbox,
 };
 
-#[derive(Default)]
-struct WakeCounter(AtomicUsize);
-
-impl Wake for WakeCounter {
-    fn wake(self: Arc<Self>) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
-impl WakeCounter {
-    fn count(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
-    }
-}
-
-fn poll<F: Future>(future: Pin<&mut F>, wakes: &Arc<WakeCounter>) -> Poll<F::Output> {
-    future.poll(&mut Context::from_waker(&Waker::from(Arc::clone(wakes))))
-}
-
 /// Runs `work` on a new thread and waits for its result.
 fn on_other_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| scope.spawn(work).join().unwrap())
-}
-
-/// Returns a partition that shard `owner` owns.
-fn partition_owned_by(shards: &Shards, owner: usize) -> corelog_shard::PartitionId {
-    (0..).map(id).find(|id| shards.owner(*id) == owner).unwrap()
 }
 
 /// Starts a call to shard `owner`, which is not running, and registers `wakes` as its waker on this
@@ -67,8 +41,7 @@ fn a_mailbox_poll_serves_a_limited_number_of_requests_and_wakes_the_main_loop_fo
         let limits = ShardLimits { run_requests: 2, ..ShardLimits::default() };
         let (shards, mut endpoints) = Shards::new(1, &limits);
         let mut run = pin!(shard(endpoints.remove(0), &sim).run());
-        let loop_wakes = Arc::new(WakeCounter::default());
-        assert!(poll(run.as_mut(), &loop_wakes).is_pending());
+        let loop_wakes = assert_pending(run.as_mut());
         let client = shards.client(&ClientLimits::default());
         let call_wakes = Arc::new(WakeCounter::default());
         let send_request = || on_other_thread(|| client.watermarks(id(0)));
@@ -106,9 +79,8 @@ fn a_task_on_a_shard_is_woken_by_that_shard_not_by_the_responding_thread() {
     sim.run(async {
         let (shards, mut endpoints) = Shards::new(2, &ShardLimits::default());
         let mut run = Box::pin(shard(endpoints.remove(0), &sim).run());
-        let loop_wakes = Arc::new(WakeCounter::default());
+        let loop_wakes = assert_pending(run.as_mut());
         let task_wakes = Arc::new(WakeCounter::default());
-        assert!(poll(run.as_mut(), &loop_wakes).is_pending());
 
         let calls = [(); 2].map(|()| pending_call(&shards, 1, &task_wakes));
         on_other_thread(|| shards.fail_all(1));
@@ -127,9 +99,8 @@ fn a_sleeping_shard_delivers_queued_wake_ups_when_it_next_runs() {
     sim.run(async {
         let (shards, mut endpoints) = Shards::new(2, &ShardLimits::default());
         let mut run = pin!(shard(endpoints.remove(0), &sim).run());
-        let loop_wakes = Arc::new(WakeCounter::default());
+        let loop_wakes = assert_pending(run.as_mut());
         let task_wakes = Arc::new(WakeCounter::default());
-        assert!(poll(run.as_mut(), &loop_wakes).is_pending());
         let calls = [pending_call(&shards, 1, &task_wakes)];
         on_other_thread(|| shards.fail_all(1));
         assert_eq!((loop_wakes.count(), task_wakes.count()), (1, 0));
@@ -147,9 +118,8 @@ fn the_responding_thread_wakes_a_task_if_the_wake_queue_is_full_or_closed() {
         let limits = ShardLimits { mailbox_requests: 1, ..ShardLimits::default() };
         let (shards, mut endpoints) = Shards::new(4, &limits);
         let mut run = Box::pin(shard(endpoints.remove(0), &sim).run());
-        let loop_wakes = Arc::new(WakeCounter::default());
+        let _loop_wakes = assert_pending(run.as_mut());
         let task_wakes = Arc::new(WakeCounter::default());
-        assert!(poll(run.as_mut(), &loop_wakes).is_pending());
         let calls = [1, 2, 3].map(|owner| pending_call(&shards, owner, &task_wakes));
         on_other_thread(|| shards.fail_all(1));
         assert_eq!(task_wakes.count(), 0);

@@ -22,7 +22,7 @@ fn a_shard_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
     sim.run(async {
         let limits = ShardLimits { mailbox_requests: 1, ..ShardLimits::default() };
         let (shards, endpoints) = Shards::new(2, &limits);
-        let owned_by = |shard| (0..).map(id).find(|id| shards.owner(*id) == shard).unwrap();
+        let owned_by = |shard| partition_owned_by(&shards, shard);
         let own = owned_by(0);
         let other = owned_by(1);
         let mut both: Vec<_> =

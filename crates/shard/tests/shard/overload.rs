@@ -22,7 +22,7 @@ fn a_full_mailbox_returns_busy_immediately_and_stores_nothing() {
     sim.run(async {
         let (shards, endpoint) = shard_with_mailbox_capacity(3);
         let client = shards.client(&ClientLimits::default());
-        let open = shards.open(id(0), location_of(id(0)), config());
+        let open = open(&shards, id(0));
         let first = client.append(id(0), batch([1]), Ack::Durable);
         let second = client.append(id(0), batch([2]), Ack::Durable);
         for _ in 0..3 {
@@ -40,33 +40,33 @@ fn a_full_mailbox_returns_busy_immediately_and_stores_nothing() {
         for (call, offset) in [(first, 0), (second, 1), (last, 2)] {
             assert_eq!(call.await.unwrap().base_offset, offset);
         }
-        assert_eq!(message_numbers(&client.poll(id(0), query_from(0)).await.unwrap()), [1, 2, 4]);
+        assert_eq!(stored(&client, id(0)).await, [1, 2, 4]);
     });
 }
 
 #[test]
 fn requests_and_bytes_in_flight_are_limited_per_client_and_per_shard() {
     let len = batch([0]).len();
-    let limits = ShardLimits {
+    let shard_limits = ShardLimits {
         appends_in_flight: 4,
         append_bytes_in_flight: 3 * len,
         polls_in_flight: 2,
         ..ShardLimits::default()
     };
-    let (shards, endpoints) = Shards::new(1, &limits);
+    let (shards, endpoints) = Shards::new(1, &shard_limits);
     let append = |client: &corelog_shard::Client| client.append(id(0), batch([1]), Ack::Appended);
     let busy = |call: &corelog_shard::AppendCall| matches!(call.refusal(), Some(AppendError::Busy));
 
-    let one = shards.client(&client_limits(1, usize::MAX));
+    let one = shards.client(&limits(1, usize::MAX));
     let first = append(&one);
     let second = append(&one);
     assert!(!busy(&first) && busy(&second), "the client's requests");
-    let two = shards.client(&client_limits(9, len + 1));
+    let two = shards.client(&limits(9, len + 1));
     let third = append(&two);
     let fourth = append(&two);
     assert!(!busy(&third) && busy(&fourth), "the client's bytes");
     assert_eq!(two.in_flight(), (1, len));
-    let free = shards.client(&client_limits(9, usize::MAX));
+    let free = shards.client(&limits(9, usize::MAX));
     let fifth = append(&free);
     let sixth = append(&free);
     assert!(!busy(&fifth) && busy(&sixth), "the shard's bytes, of all clients");
@@ -80,10 +80,6 @@ fn requests_and_bytes_in_flight_are_limited_per_client_and_per_shard() {
         assert_eq!(client.in_flight(), (0, 0));
     }
     assert!(matches!(first.wait(), Err(AppendError::Closed)));
-}
-
-fn client_limits(requests: usize, bytes: usize) -> ClientLimits {
-    limits(requests, bytes)
 }
 
 /// An overloaded shard refuses a batch before verifying it, so even invalid bytes get `Busy`.

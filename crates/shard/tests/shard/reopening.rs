@@ -48,7 +48,7 @@ fn a_reopened_partition_accepts_appends_and_does_not_delay_others() {
             (10..13).map(|n| client.append(id(0), batch([n]), Ack::Durable)).collect();
         let poll = client.poll(id(0), query_from(0));
         client.append(id(1), batch([2]), Ack::Durable).await.unwrap();
-        assert_eq!(message_numbers(&client.poll(id(1), query_from(0)).await.unwrap()), [0, 1, 2]);
+        assert_eq!(stored(&client, id(1)).await, [0, 1, 2]);
         assert!(
             sim.clock().elapsed() - before < Duration::from_secs(2),
             "partition 1 is not delayed"
@@ -72,12 +72,9 @@ async fn appended_end_offset(client: &Client) -> u64 {
 
 #[test]
 fn a_poisoned_partition_serves_polls_while_its_reopen_waits_for_pending_io() {
-    let sim = Sim::new(2);
-    sim.run(async {
-        let shards = start_with_partitions(&sim, 1, 1).await;
-        let client = shards.client(&ClientLimits::default());
+    run_with_partitions(2, 1, 1, async |sim, shards, client| {
         client.append(id(0), batch([0, 1]), Ack::Durable).await.unwrap();
-        let stall = stall_writes(&sim);
+        let stall = stall_writes(sim);
         let stuck = client.append(id(0), batch([2]), Ack::Written);
         sim.clock().sleep(Duration::from_millis(1)).await;
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Allocate).on("/2-0/"));
@@ -87,7 +84,7 @@ fn a_poisoned_partition_serves_polls_while_its_reopen_waits_for_pending_io() {
         assert!(big.await.is_err() && stuck.await.is_err());
         let reopening = shards.reopen(id(0));
         sim.clock().sleep(Duration::from_secs(60)).await;
-        assert_eq!(message_numbers(&client.poll(id(0), query_from(0)).await.unwrap()), [0, 1]);
+        assert_eq!(stored(&client, id(0)).await, [0, 1]);
         assert!(client.append(id(0), batch([5]), Ack::Appended).await.is_err());
         for refused in [shards.reopen(id(0)).await.err(), shards.close(id(0)).await.err()] {
             assert!(matches!(refused, Some(ControlError::InUse(_))), "{refused:?}");
@@ -102,10 +99,7 @@ fn a_poisoned_partition_serves_polls_while_its_reopen_waits_for_pending_io() {
 
 #[test]
 fn reopening_a_healthy_or_unknown_partition_is_refused() {
-    let sim = Sim::new(3);
-    sim.run(async {
-        let shards = start_with_partitions(&sim, 1, 1).await;
-        let client = shards.client(&ClientLimits::default());
+    run_with_partitions(3, 1, 1, async |_sim, shards, client| {
         assert!(matches!(shards.reopen(id(0)).await, Err(ControlError::NotPoisoned(_))));
         client.append(id(0), batch([1]), Ack::Durable).await.unwrap();
         let unknown = shards.reopen(id(9)).await;
@@ -134,8 +128,8 @@ fn a_failed_recovery_is_reported_until_an_open_succeeds() {
             Err(corelog_shard::PollError::PartitionFailed(_))
         ));
         sim.disk().lift(fault);
-        shards.open(id(0), location_of(id(0)), config()).await.unwrap();
-        assert_eq!(message_numbers(&client.poll(id(0), query_from(0)).await.unwrap())[..2], [0, 1]);
+        open(&shards, id(0)).await.unwrap();
+        assert_eq!(stored(&client, id(0)).await[..2], [0, 1]);
         close_shards(&shards).await;
     });
 }
@@ -144,17 +138,14 @@ fn a_failed_recovery_is_reported_until_an_open_succeeds() {
 /// still closed cleanly.
 #[test]
 fn hung_io_does_not_keep_other_partitions_from_closing() {
-    let sim = Sim::new(5);
-    sim.run(async {
-        let shards = start_with_partitions(&sim, 1, 12).await;
-        let client = shards.client(&ClientLimits::default());
+    run_with_partitions(5, 1, 12, async |sim, shards, client| {
         for partition in 0..12 {
             client.append(id(partition), batch([7]), Ack::Written).await.unwrap();
         }
-        let write = stall_writes(&sim);
+        let write = stall_writes(sim);
         let stuck = client.append(id(0), batch([8]), Ack::Written);
-        let open = sim.disk().inject(Fault::stall().of(IoOp::Open).on("/2-99/"));
-        let opening = shards.open(id(99), location_of(id(99)), config());
+        let stalled_open = sim.disk().inject(Fault::stall().of(IoOp::Open).on("/2-99/"));
+        let opening = open(&shards, id(99));
         sim.clock().sleep(Duration::from_millis(1)).await;
         let end = shards.close_all(0);
         sim.clock().sleep(Duration::from_secs(10)).await;
@@ -165,7 +156,7 @@ fn hung_io_does_not_keep_other_partitions_from_closing() {
         assert!((1..12).all(is_truncated), "all others are closed cleanly");
         assert!(!is_truncated(0));
         sim.disk().lift(write);
-        sim.disk().lift(open);
+        sim.disk().lift(stalled_open);
         stuck.await.unwrap();
         let _ = opening.await;
         let report = end.await.unwrap();

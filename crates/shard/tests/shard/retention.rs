@@ -16,9 +16,7 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 
 /// A batch of nearly half a segment.
 fn large_batch(number: u64) -> Bytes {
-    let mut builder = BatchBuilder::new();
-    builder.push(Message::new(&vec![7; 500_000]).id(number.into())).unwrap();
-    builder.finish().unwrap().into()
+    BatchBuilder::build([Message::new(&vec![7; 500_000]).id(number.into())]).unwrap().into()
 }
 
 async fn setup_with_sealed_segments(sim: &Sim) -> (Shards, Client) {
@@ -57,16 +55,9 @@ fn a_new_retention_rule_takes_effect_within_a_second() {
                 let (shards, client) = setup_with_sealed_segments(&sim).await;
                 if had_rule {
                     let long_expiry = Some(Duration::from_secs(86_400));
-                    set_retention(
-                        &shards,
-                        0,
-                        Retention { expiry: long_expiry, sealed_bytes: Some(1 << 40) },
-                    );
-                    set_retention(
-                        &shards,
-                        1,
-                        Retention { expiry: long_expiry, sealed_bytes: None },
-                    );
+                    let lenient = Retention { expiry: long_expiry, sealed_bytes: Some(1 << 40) };
+                    set_retention(&shards, 0, lenient);
+                    set_retention(&shards, 1, Retention { sealed_bytes: None, ..lenient });
                 }
                 sim.clock().sleep(Duration::from_millis(3_600 + after_ms)).await;
                 assert_eq!(start_offset(&client).await, 0, "no retention limit is exceeded yet");

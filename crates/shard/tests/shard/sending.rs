@@ -1,9 +1,6 @@
 //! Sends that wait for capacity.
 
-use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Wake, Waker};
+use std::pin::pin;
 use std::time::Duration;
 
 use corelog_io::sim::Sim;
@@ -13,41 +10,13 @@ use corelog_storage::Ack;
 
 use crate::common::*;
 
-async fn start_shard(sim: &Sim, limits: ShardLimits) -> Shards {
-    let (shards, endpoints) = Shards::new(1, &limits);
-    endpoints
-        .into_iter()
-        .for_each(|endpoint| sim.platform().spawn().spawn(shard(endpoint, sim).run()));
-    shards.open(id(0), location_of(id(0)), config()).await.unwrap();
-    shards
-}
-
-struct WakeCounter(AtomicUsize);
-
-impl Wake for WakeCounter {
-    fn wake(self: Arc<Self>) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
-/// Polls a send once and asserts that it is pending. Returns a counter of its wake-ups.
-fn assert_pending(send: Pin<&mut impl Future>) -> Arc<WakeCounter> {
-    let wakes = Arc::new(WakeCounter(0.into()));
-    assert!(send.poll(&mut Context::from_waker(&Waker::from(Arc::clone(&wakes)))).is_pending());
-    wakes
-}
-
 #[test]
 fn small_appends_do_not_overtake_a_large_append_that_waits_for_capacity() {
     let capacity = 3 * batch([0]).len();
     for (shard_limit, client_limit) in [(capacity, 1 << 20), (1 << 20, capacity)] {
-        let sim = Sim::new(1);
-        sim.run(async {
-            let shards = start_shard(
-                &sim,
-                ShardLimits { append_bytes_in_flight: shard_limit, ..ShardLimits::default() },
-            )
-            .await;
+        let shard_limits =
+            ShardLimits { append_bytes_in_flight: shard_limit, ..ShardLimits::default() };
+        run_with_limits(1, &shard_limits, async |_, shards, _| {
             let client = shards.client(&limits(9, client_limit));
             let other = if shard_limit == capacity {
                 shards.client(&limits(9, client_limit))
@@ -76,11 +45,8 @@ fn small_appends_do_not_overtake_a_large_append_that_waits_for_capacity() {
 
 #[test]
 fn when_unread_responses_fill_all_reply_slots_a_send_waits_until_one_is_dropped() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let shards =
-            start_shard(&sim, ShardLimits { appends_in_flight: 1, ..ShardLimits::default() }).await;
-        let client = shards.client(&ClientLimits::default());
+    let limits = ShardLimits { appends_in_flight: 1, ..ShardLimits::default() };
+    run_with_limits(1, &limits, async |_, _, client| {
         let mut producer = client.producer(id(0));
         let mut unread = Vec::new();
         for number in 0..2048 {
@@ -89,9 +55,9 @@ fn when_unread_responses_fill_all_reply_slots_a_send_waits_until_one_is_dropped(
         client.flush(id(0), Ack::Durable).await.unwrap();
         let mut send = pin!(producer.send(batch([2048]), Ack::Appended));
         let wakes = assert_pending(send.as_mut());
-        assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
+        assert_eq!(wakes.count(), 0);
         drop(unread.pop());
-        assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
+        assert_eq!(wakes.count(), 1);
         assert_eq!(send.await.unwrap().await.unwrap().base_offset, 2048);
     });
 }
@@ -106,12 +72,12 @@ fn a_send_waiting_for_client_capacity_fails_when_its_shard_stops() {
     let mut send = pin!(producer.send(batch([0]), Ack::Written));
     let wakes = assert_pending(send.as_mut());
     drop(endpoints.pop());
-    assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
+    assert_eq!(wakes.count(), 1);
     assert!(matches!(Sim::new(1).run(send), Err(AppendError::Closed)));
 }
 
 async fn sleep_ms(sim: &Sim, millis: u64) {
-    sim.platform().clock().sleep(Duration::from_millis(millis)).await;
+    sim.clock().sleep(Duration::from_millis(millis)).await;
 }
 
 #[test]
@@ -125,9 +91,7 @@ fn send_futures_that_are_not_polled_lose_their_reserved_capacity_but_complete_la
         (ShardLimits::default(), limits(1, 1 << 20)),
         (ShardLimits::default(), limits(9, one)),
     ] {
-        let sim = Sim::new(1);
-        sim.run(async {
-            let shards = start_shard(&sim, shard_limit).await;
+        run_with_limits(1, &shard_limit, async |sim, shards, _| {
             let client = shards.client(&client_limit);
             let send = || {
                 Box::pin(async {
@@ -142,7 +106,7 @@ fn send_futures_that_are_not_polled_lose_their_reserved_capacity_but_complete_la
             first.await.unwrap();
             // The watchdog must revoke the reservations of all 50 unpolled sends together. Timing
             // them out one after another, at 10 ms or more each, would take longer than this pause.
-            sleep_ms(&sim, 100).await;
+            sleep_ms(sim, 100).await;
             for client in [&client, &shards.client(&client_limit)] {
                 client.append(id(0), batch([0]), Ack::Written).await.unwrap();
             }
@@ -156,13 +120,9 @@ fn send_futures_that_are_not_polled_lose_their_reserved_capacity_but_complete_la
 
 #[test]
 fn a_large_send_on_a_slow_executor_is_not_starved() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let append_bytes_in_flight = 3 * batch([0]).len();
-        let shards =
-            start_shard(&sim, ShardLimits { append_bytes_in_flight, ..ShardLimits::default() })
-                .await;
-        let client = shards.client(&ClientLimits::default());
+    let append_bytes_in_flight = 3 * batch([0]).len();
+    let limits = ShardLimits { append_bytes_in_flight, ..ShardLimits::default() };
+    run_with_limits(1, &limits, async |sim, _, client| {
         let mut producer = client.producer(id(0));
         let mut large = pin!(producer.send(batch(1..100), Ack::Written));
         let mut rounds = 0;
@@ -172,7 +132,7 @@ fn a_large_send_on_a_slow_executor_is_not_starved() {
         // loop ends.
         while client.append(id(0), batch([0]), Ack::Written).refusal().is_none() {
             assert_pending(large.as_mut());
-            sleep_ms(&sim, 100).await;
+            sleep_ms(sim, 100).await;
             rounds += 1;
             assert!(rounds <= 5, "the grace period must have grown to 160 ms");
         }
@@ -191,7 +151,7 @@ fn an_unpolled_send_future_on_a_shard_blocks_only_later_sends_to_the_same_partit
         let context = shard.context(&ClientLimits::default());
         sim.platform().spawn().spawn(shard.run());
         for id in [id(0), id(1)] {
-            shards.open(id, location_of(id), config()).await.unwrap();
+            open(&shards, id).await.unwrap();
         }
         let send = |partition| Box::pin(context.send(id(partition), batch([0]), Ack::Written));
         let first = send(0).await.unwrap();
@@ -216,7 +176,7 @@ fn closing_a_shard_wakes_every_waiting_send_and_releases_its_capacity() {
     let mut sends = producers.each_mut().map(|it| Box::pin(it.send(batch([0]), Ack::Written)));
     let wakes = sends.each_mut().map(|send| assert_pending(send.as_mut()));
     drop(endpoints);
-    assert_eq!(wakes.map(|wakes| wakes.0.load(Ordering::Relaxed)), [1; 4]);
+    assert_eq!(wakes.map(|wakes| wakes.count()), [1; 4]);
     assert_eq!(clients[1].in_flight(), (0, 0));
     for send in sends.into_iter().rev() {
         assert!(matches!(Sim::new(1).run(send), Err(AppendError::Closed)));

@@ -14,10 +14,7 @@ use corelog_storage::{Ack, OpenError};
 
 #[test]
 fn appended_messages_are_polled_back_and_partitions_are_independent() {
-    let sim = Sim::new(1);
-    sim.run(async {
-        let shards = start_with_partitions(&sim, 2, 4).await;
-        let client = shards.client(&ClientLimits::default());
+    run_with_partitions(1, 2, 4, async |_sim, shards, client| {
         for partition in 0..4_u32 {
             for n in 0..=u64::from(partition) {
                 let numbers = [n * 10, n * 10 + 1];
@@ -45,10 +42,7 @@ fn appended_messages_are_polled_back_and_partitions_are_independent() {
 
 #[test]
 fn an_invalid_batch_is_refused_immediately_with_the_byte_position_of_the_error() {
-    let sim = Sim::new(2);
-    sim.run(async {
-        let shards = start_with_partitions(&sim, 1, 1).await;
-        let client = shards.client(&ClientLimits::default());
+    run_with_partitions(2, 1, 1, async |_sim, _shards, client| {
         let good = batch([1, 2]);
         let mut flipped = good.to_vec();
         *flipped.last_mut().unwrap() ^= 1;
@@ -65,30 +59,19 @@ fn an_invalid_batch_is_refused_immediately_with_the_byte_position_of_the_error()
 
 #[test]
 fn errors_for_an_unknown_partition_contain_its_id() {
-    let sim = Sim::new(3);
-    sim.run(async {
-        let shards = start_with_partitions(&sim, 2, 1).await;
-        let client = shards.client(&ClientLimits::default());
+    run_with_partitions(3, 2, 1, async |_sim, shards, client| {
         let unknown = PartitionId::new(7, 8, 9);
-        let named = |found: PartitionId| assert_eq!(found, unknown);
-        match client.append(unknown, batch([1]), Ack::Appended).await.unwrap_err() {
-            AppendError::UnknownPartition(found) => named(found),
-            other => panic!("{other}"),
+        let appended = client.append(unknown, batch([1]), Ack::Appended).await;
+        for error in [appended.unwrap_err(), client.flush(unknown, Ack::Durable).await.unwrap_err()]
+        {
+            assert!(matches!(error, AppendError::UnknownPartition(id) if id == unknown), "{error}");
         }
-        match client.flush(unknown, Ack::Durable).await.unwrap_err() {
-            AppendError::UnknownPartition(found) => named(found),
-            other => panic!("{other}"),
-        }
-        match client.poll(unknown, query_from(0)).await.unwrap_err() {
-            PollError::UnknownPartition(found) => named(found),
-            other => panic!("{other}"),
-        }
-        match client.watermarks(unknown).await.unwrap_err() {
-            PollError::UnknownPartition(found) => named(found),
-            other => panic!("{other}"),
+        let polled = client.poll(unknown, query_from(0)).await;
+        for error in [polled.unwrap_err(), client.watermarks(unknown).await.unwrap_err()] {
+            assert!(matches!(error, PollError::UnknownPartition(id) if id == unknown), "{error}");
         }
         match shards.close(unknown).await.unwrap_err() {
-            ControlError::Unavailable(Unavailable::UnknownPartition(found)) => named(found),
+            ControlError::Unavailable(Unavailable::UnknownPartition(id)) => assert_eq!(id, unknown),
             other => panic!("{other}"),
         }
     });
@@ -126,10 +109,10 @@ fn a_partition_that_fails_to_open_does_not_affect_others() {
             if matches!(**error, OpenError::Io(_))));
 
         sim.disk().lift(broken);
-        shards.open(id(1), location_of(id(1)), config()).await.unwrap();
+        open(&shards, id(1)).await.unwrap();
         client.append(id(1), batch([6]), Ack::Durable).await.unwrap();
         assert!(shards.stats(0).await.unwrap().failed.is_empty());
-        let again = shards.open(id(1), location_of(id(1)), config()).await.unwrap_err();
+        let again = open(&shards, id(1)).await.unwrap_err();
         assert!(matches!(again, ControlError::InUse(found) if found == id(1)));
         close_shards(&shards).await;
     });
@@ -137,10 +120,7 @@ fn a_partition_that_fails_to_open_does_not_affect_others() {
 
 #[test]
 fn a_closed_partition_refuses_appends_and_keeps_its_data_when_opened_again() {
-    let sim = Sim::new(5);
-    sim.run(async {
-        let shards = start_with_partitions(&sim, 1, 2).await;
-        let client = shards.client(&ClientLimits::default());
+    run_with_partitions(5, 1, 2, async |_sim, shards, client| {
         let kept = client.append(id(0), batch([1, 2, 3]), Ack::Appended);
         shards.close(id(0)).await.unwrap();
         assert_eq!(kept.await.unwrap().base_offset, 0);
@@ -149,9 +129,9 @@ fn a_closed_partition_refuses_appends_and_keeps_its_data_when_opened_again() {
             Err(AppendError::UnknownPartition(_))
         ));
         client.append(id(1), batch([9]), Ack::Durable).await.unwrap();
-        let report = shards.open(id(0), location_of(id(0)), config()).await.unwrap();
+        let report = open(&shards, id(0)).await.unwrap();
         assert_eq!((report.created, report.cut_bytes), (false, 0));
-        assert_eq!(message_numbers(&client.poll(id(0), query_from(0)).await.unwrap()), [1, 2, 3]);
+        assert_eq!(stored(&client, id(0)).await, [1, 2, 3]);
     });
 }
 
@@ -160,10 +140,7 @@ fn a_closed_partition_refuses_appends_and_keeps_its_data_when_opened_again() {
 #[test]
 fn closing_a_shard_flushes_and_completes_all_earlier_requests() {
     for seed in 0..20 {
-        let sim = Sim::new(seed);
-        sim.run(async {
-            let shards = start_with_partitions(&sim, 1, 3).await;
-            let client = shards.client(&ClientLimits::default());
+        run_with_partitions(seed, 1, 3, async |sim, shards, client| {
             let mut calls = Vec::new();
             for n in 0..30 {
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][n as usize % 3];
@@ -192,7 +169,7 @@ fn closing_a_shard_flushes_and_completes_all_earlier_requests() {
                 Err(ControlError::Unavailable(Unavailable::Closed))
             ));
 
-            let shards = start_with_partitions(&sim, 2, 3).await;
+            let shards = start_with_partitions(sim, 2, 3).await;
             let client = shards.client(&ClientLimits::default());
             for partition in 0..3_u64 {
                 let mut expected: Vec<u64> = (0..10).map(|n| n * 3 + partition).collect();
@@ -216,7 +193,7 @@ fn a_partition_that_is_still_opening_is_closed_with_the_shard() {
         sim.run(async {
             let limits = ShardLimits { openings: 2, ..ShardLimits::default() };
             let shards = start_shards(&sim, 1, &limits);
-            let calls = [0, 1, 2, 3].map(|n| shards.open(id(n), location_of(id(n)), config()));
+            let calls = [0, 1, 2, 3].map(|n| open(&shards, id(n)));
             let client = shards.client(&ClientLimits::default());
             let waiting = client.append(id(3), batch([1]), Ack::Appended);
             let report = shards.close_all(0).await.unwrap();
@@ -227,7 +204,7 @@ fn a_partition_that_is_still_opening_is_closed_with_the_shard() {
             assert_eq!(waiting.await.unwrap().base_offset, 0);
             let shards = start_with_partitions(&sim, 1, 4).await;
             let client = shards.client(&ClientLimits::default());
-            assert_eq!(message_numbers(&client.poll(id(3), query_from(0)).await.unwrap()), [1]);
+            assert_eq!(stored(&client, id(3)).await, [1]);
         });
     }
 }
@@ -243,7 +220,7 @@ fn concurrent_partition_opens_are_limited() {
         let slow = Fault::delay(Duration::from_secs(1)).of(IoOp::Open).for_ever();
         sim.disk().inject(slow);
         let shards = start_shards(&sim, 1, &limits);
-        let calls = [0, 1, 2].map(|n| shards.open(id(n), location_of(id(n)), config()));
+        let calls = [0, 1, 2].map(|n| open(&shards, id(n)));
         sim.clock().sleep(Duration::from_millis(500)).await;
         assert_eq!(begun(), 2);
         for call in calls {
@@ -261,12 +238,8 @@ fn concurrent_partition_opens_are_limited() {
 
 #[test]
 fn a_poll_returns_no_more_than_the_shards_byte_limit() {
-    let sim = Sim::new(6);
-    sim.run(async {
-        let limits = ShardLimits { poll_bytes: 1000, ..ShardLimits::default() };
-        let shards = start_shards(&sim, 1, &limits);
-        shards.open(id(0), location_of(id(0)), config()).await.unwrap();
-        let client = shards.client(&ClientLimits::default());
+    let limits = ShardLimits { poll_bytes: 1000, ..ShardLimits::default() };
+    run_with_limits(6, &limits, async |_sim, _shards, client| {
         for n in 0..10 {
             client.append(id(0), batch([n]), Ack::Durable).await.unwrap();
         }
@@ -279,10 +252,7 @@ fn a_poll_returns_no_more_than_the_shards_byte_limit() {
 
 #[test]
 fn statistics_count_requests_batches_and_polls() {
-    let sim = Sim::new(7);
-    sim.run(async {
-        let shards = start_with_partitions(&sim, 1, 2).await;
-        let client = shards.client(&ClientLimits::default());
+    run_with_partitions(7, 1, 2, async |_sim, shards, client| {
         for n in 0..5 {
             client.append(id(1), batch([n]), Ack::Durable).await.unwrap();
         }
@@ -306,12 +276,8 @@ fn statistics_count_requests_batches_and_polls() {
 /// A mailbox that is never empty does not keep other tasks and I/O from running.
 #[test]
 fn a_shard_with_a_busy_mailbox_yields_to_other_tasks() {
-    let sim = Sim::new(8);
-    sim.run(async {
-        let limits = ShardLimits { run_requests: 10, ..ShardLimits::default() };
-        let shards = start_shards(&sim, 1, &limits);
-        shards.open(id(0), location_of(id(0)), config()).await.unwrap();
-        let client = shards.client(&ClientLimits::default());
+    let limits = ShardLimits { run_requests: 10, ..ShardLimits::default() };
+    run_with_limits(8, &limits, async |sim, _shards, client| {
         let calls: Vec<_> = (0..1000).map(|_| client.watermarks(id(0))).collect();
         let clock = sim.clock().clone();
         let spawn = sim.platform().spawn().clone();

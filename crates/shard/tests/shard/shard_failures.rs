@@ -8,7 +8,7 @@ use std::future::Future;
 use std::ops::Range;
 use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,10 +19,6 @@ use corelog_shard::{
     ShardLimits, ShardThread, Shards, Unavailable,
 };
 use corelog_storage::{Ack, SharedLimits};
-
-fn poll_once<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
-    pin!(future).poll(&mut Context::from_waker(Waker::noop()))
-}
 
 /// Sets up a shard with requests at every stage (in the mailbox, in a partition, on the disk),
 /// terminates it with `terminate`, and asserts that every call fails with `Closed`.
@@ -42,7 +38,7 @@ fn assert_all_calls_fail_with_closed(
         let dropped = client.append(id(0), batch([2]), Ack::Durable);
         drop(dropped);
         for _ in 0..20 {
-            assert!(poll_once(&mut run).is_pending());
+            assert!(now_or_never(&mut run).is_none());
             sim.platform().spawn().yield_now().await;
         }
         let in_mailbox = client.append(id(0), batch([3]), Ack::Appended);
@@ -80,7 +76,7 @@ fn the_pending_calls_of_a_leaked_shard_can_be_failed_from_outside() {
 fn dropping_a_shard_before_it_starts_fails_only_the_calls_to_that_shard() {
     let (shards, mut endpoints) = Shards::new(2, &ShardLimits::default());
     let client = shards.client(&ClientLimits::default());
-    let owned_by = |shard| (0..).map(id).find(|id| shards.owner(*id) == shard).unwrap();
+    let owned_by = |shard| partition_owned_by(&shards, shard);
     let gone = owned_by(1);
     let there = owned_by(0);
     let waiting = client.append(gone, batch([1]), Ack::Appended);
@@ -95,10 +91,7 @@ fn dropping_a_shard_before_it_starts_fails_only_the_calls_to_that_shard() {
 
 #[test]
 fn blocking_calls_on_a_shards_own_thread_are_errors_and_do_nothing() {
-    let sim = Sim::new(2);
-    sim.run(async {
-        let shards = start_with_partitions(&sim, 1, 1).await;
-        let client = shards.client(&ClientLimits::default());
+    run_with_partitions(2, 1, 1, async |_sim, shards, client| {
         assert!(ShardThread::is_current(), "a shard runs on this thread");
         let sent = client.producer(id(0)).send(batch([1]), Ack::Appended).wait();
         assert!(matches!(sent, Err(AppendError::OnShard)));
@@ -107,9 +100,9 @@ fn blocking_calls_on_a_shards_own_thread_are_errors_and_do_nothing() {
         // An append that was already queued proceeds, although waiting for it fails.
         let queued = client.append(id(0), batch([2]), Ack::Appended);
         assert!(matches!(queued.wait(), Err(AppendError::OnShard)));
-        let stored = client.append(id(0), batch([3]), Ack::Durable).await.unwrap();
-        assert_eq!(stored.base_offset, 1);
-        assert_eq!(message_numbers(&client.poll(id(0), query_from(0)).await.unwrap()), [2, 3]);
+        let appended = client.append(id(0), batch([3]), Ack::Durable).await.unwrap();
+        assert_eq!(appended.base_offset, 1);
+        assert_eq!(stored(&client, id(0)).await, [2, 3]);
         close_shards(&shards).await;
         assert!(!ShardThread::is_current(), "it has ended");
     });
@@ -212,14 +205,14 @@ fn a_panic_in_an_append_or_poll_takes_only_that_partition_out_of_service() {
             assert_eq!(failure.partition, id(n));
         }
         client.append(id(2), batch([5]), Ack::Durable).await.unwrap();
-        assert_eq!(message_numbers(&client.poll(id(2), query_from(0)).await.unwrap()), [1, 2, 5]);
+        assert_eq!(stored(&client, id(2)).await, [1, 2, 5]);
         let failed = shards.stats(0).await.unwrap().failed;
         assert_eq!(failed.iter().map(|f| f.partition).collect::<Vec<_>>(), [id(0), id(1)]);
 
         for n in 0..2 {
-            shards.open(id(n), location_of(id(n)), config()).await.unwrap();
+            open(&shards, id(n)).await.unwrap();
             client.append(id(n), batch([6]), Ack::Durable).await.unwrap();
-            let found = message_numbers(&client.poll(id(n), query_from(0)).await.unwrap());
+            let found = stored(&client, id(n)).await;
             assert!(found.starts_with(&[1, 2]) && found.ends_with(&[6]), "{found:?}");
         }
         let report = shards.close_all(0).await.unwrap();
@@ -237,15 +230,12 @@ fn a_panic_in_a_callers_waker_does_not_fail_the_partition() {
             panic!("the caller's waker");
         }
     }
-    let sim = Sim::new(4);
-    sim.run(async {
-        let shards = start_with_partitions(&sim, 1, 1).await;
-        let client = shards.client(&ClientLimits::default());
+    run_with_partitions(4, 1, 1, async |_sim, _shards, client| {
         let mut call = client.append(id(0), batch([1]), Ack::Durable);
         let panicking_waker = Waker::from(std::sync::Arc::new(PanickingWaker));
         assert!(pin!(&mut call).poll(&mut Context::from_waker(&panicking_waker)).is_pending());
         client.append(id(0), batch([2]), Ack::Durable).await.unwrap();
         assert_eq!(call.await.unwrap().base_offset, 0);
-        assert_eq!(message_numbers(&client.poll(id(0), query_from(0)).await.unwrap()), [1, 2]);
+        assert_eq!(stored(&client, id(0)).await, [1, 2]);
     });
 }

@@ -2,17 +2,12 @@
 //! other requests, and latencies and events are reported.
 
 use std::cell::RefCell;
-use std::future::Future;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use crate::common::{
-    batch, close_shards, config, id, limits, location_of, query_from, start_shards,
-    start_with_partitions,
-};
+use crate::common::*;
 use corelog_io::sim::{Fault, Sim};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_shard::{
@@ -55,7 +50,7 @@ fn shard_totals_keep_the_counts_of_closed_partitions() {
         assert_eq!((after.open, after.partitions.len()), (1, 0));
         assert!(after.counts.syncs > sums.syncs, "the close is a sync");
         assert_eq!((after.counts.batches, after.counts.bytes), (5, bytes));
-        shards.open(id(0), location_of(id(0)), config()).await.unwrap();
+        open(&shards, id(0)).await.unwrap();
         let again = shards.stats(0).await.unwrap();
         assert_eq!(again.partitions[0].1.batches, 0, "reopening resets the partition's counters");
         assert_eq!(again.counts.batches, 5);
@@ -72,15 +67,14 @@ fn collecting_statistics_of_many_partitions_does_not_delay_other_requests() {
         let mut stats = pin!(shards.stats(0));
         // This request is made later, but completes first.
         client.watermarks(id(7)).await.unwrap();
-        let mut cx = Context::from_waker(Waker::noop());
-        assert!(stats.as_mut().poll(&mut cx).is_pending());
+        assert!(now_or_never(&mut stats).is_none());
         let stats = stats.await.unwrap();
         assert_eq!(stats.partitions.len(), 300);
         assert!(stats.partitions.is_sorted_by_key(|(id, _)| *id));
         let mut totals = pin!(shards.totals(0));
         let marks = client.watermarks(id(7));
         marks.await.unwrap();
-        assert!(matches!(totals.as_mut().poll(&mut cx), Poll::Ready(Ok(_))), "at once");
+        assert!(matches!(now_or_never(&mut totals), Some(Ok(_))), "at once");
         close_shards(&shards).await;
     });
 }
@@ -115,7 +109,7 @@ fn statistics_report_the_work_that_is_in_flight() {
         assert_eq!((after.cached_bytes, after.open_handles), (4096, 0), "cached for tail reads");
 
         shards.close(id(0)).await.unwrap();
-        shards.open(id(0), location_of(id(0)), config()).await.unwrap();
+        open(&shards, id(0)).await.unwrap();
         assert_eq!(client.poll(id(0), query_from(0)).await.unwrap().messages(), 1);
         let read = shards.totals(0).await.unwrap();
         assert_eq!((read.open_handles, read.active_handles), (1, 3));
@@ -199,7 +193,7 @@ fn an_observer_receives_latencies_and_events() {
         let shard =
             Shard::observed(endpoints.remove(0), platform, CopyOut, shared_limits, observer);
         sim.platform().spawn().spawn(shard.run());
-        shards.open(id(0), location_of(id(0)), config()).await.unwrap();
+        open(&shards, id(0)).await.unwrap();
         let client = shards.client(&limits(100, 8 << 20));
         for (number, ack) in [(0, Ack::Appended), (1, Ack::Written), (2, Ack::Durable)] {
             let batch = batch([number]);

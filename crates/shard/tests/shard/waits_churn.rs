@@ -4,9 +4,7 @@
 use std::time::Duration;
 
 use crate::common::*;
-use corelog_io::sim::Sim;
-use corelog_io::{Clock, Platform};
-use corelog_shard::ClientLimits;
+use corelog_io::Clock;
 use corelog_storage::PollQuery;
 use corelog_testkit::process::isolate_test_and_check_is_child;
 
@@ -27,10 +25,7 @@ fn expired_and_cancelled_long_polls_leak_no_memory_or_tasks() {
     ) {
         return;
     }
-    let sim = Sim::new(1);
-    sim.run(async {
-        let shards = start_with_partitions(&sim, 1, 10).await;
-        let client = shards.client(&ClientLimits::default());
+    run_with_partitions(1, 1, 10, async |sim, shards, client| {
         let mut baseline_kib = 0;
         for round in 0..ROUNDS {
             let max_wait = match round % 2 {
@@ -48,10 +43,10 @@ fn expired_and_cancelled_long_polls_leak_no_memory_or_tasks() {
                 // Alternate between cancelling polls that are already waiting and polls that have
                 // not reached their partition.
                 if round % 4 == 1 {
-                    sim.platform().clock().sleep(Duration::from_millis(2)).await;
+                    sim.clock().sleep(Duration::from_millis(2)).await;
                 }
                 drop(calls);
-                sim.platform().clock().sleep(Duration::from_millis(2)).await;
+                sim.clock().sleep(Duration::from_millis(2)).await;
             }
             if round == ROUNDS / 4 {
                 baseline_kib = resident_kib();
