@@ -5,10 +5,7 @@ use corelog::internal::BuildError;
 use corelog::{Ack, BatchBuilder, HeaderValue, Message};
 use futures_lite::future::block_on;
 
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, fresh_dir, open_with_topic, poll_to_end,
-    reopen_and_assert_clean_shutdown, small_segments_config,
-};
+use crate::support::*;
 
 fn messages(count: usize) -> impl Iterator<Item = Message<'static>> {
     (0..count).map(|index| {
@@ -41,7 +38,7 @@ fn every_append_api_stores_the_same_bytes_as_the_batch_builder() {
     }
     engine.close_blocking().unwrap();
     let (_engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+    assert_stored(&client, PARTITION, &sent);
 }
 
 #[test]

@@ -14,8 +14,7 @@ use corelog::consumers::ConsumerKey;
 use corelog::error::{ChangeError, OpenError};
 use corelog::internal::{BackupError, Expected, LossId, rebuild_catalog};
 use corelog::repair::accept_loss;
-use corelog::{Ack, PartitionId, Poll, TopicConfig};
-use corelog_format::segment_file_name;
+use corelog::{Ack, Poll, TopicConfig};
 use corelog_testkit::wait::until;
 
 use crate::replication::{leader_batch_at, open_replica, segment_files};
@@ -25,12 +24,11 @@ use crate::support::*;
 fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
     let dir = fresh_dir("backup_live");
     let data = dir.join("data");
-    let (_engine, client) =
-        open_with_topic(&data, 2, TopicConfig { partitions: 3, ..small_segments_config() });
+    let (_engine, client) = open_with_topic(&data, 2, small_partitions(3));
     fs::write(data.join("root-password"), "secret").unwrap();
     fs::set_permissions(data.join("root-password"), fs::Permissions::from_mode(0o600)).unwrap();
     client.catalog().create_group(0, 0, "billing").wait().unwrap();
-    let ids = [0, 1].map(|partition| PartitionId { partition, ..PARTITION });
+    let ids = [0, 1].map(nth_partition);
     let durable = [0, 0].map(AtomicU64::new);
     let stop = AtomicBool::new(false);
     let mut backups = Vec::new();
@@ -40,7 +38,7 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
             let stop = &stop;
             scope.spawn(move || {
                 for tag in (0..1_000).take_while(|_| !stop.load(Ordering::Relaxed)) {
-                    client.append(*id, tagged_batch(tag, 1, 70_001), Ack::Durable).wait().unwrap();
+                    append_one(client, *id, tag, 70_001, Ack::Durable);
                     durable.store(tag + 1, Ordering::Release);
                 }
             });
@@ -68,9 +66,9 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
         assert_eq!(&*restored.catalog().group(0, 0, 0).unwrap().name, "billing");
         assert_eq!(restored.offset(PARTITION, ConsumerKey::group(0)).wait().unwrap(), Some(round));
         for (id, before) in ids.into_iter().zip(before) {
-            let held = poll_to_end(&restored, id, 0, 1 << 20);
+            let held = read_all(&restored, id);
             assert!(held.len() as u64 >= before, "{} of {before}", held.len());
-            assert!(poll_to_end(&client, id, 0, 1 << 20).starts_with(&held));
+            assert!(read_all(&client, id).starts_with(&held));
         }
     }
 }
@@ -109,7 +107,7 @@ fn recovery_copies_a_hard_linked_segment_before_it_becomes_active_again() {
     }
     let engine = builder(&data, 1).open().unwrap();
     assert_eq!(engine.client().log(PARTITION).bounds().wait().unwrap().end, 4);
-    let sealed = partition_dir(&backup, PARTITION).join("00000000000000000000.log");
+    let sealed = segment_path(&backup, PARTITION, 0);
     assert_eq!(fs::metadata(sealed).unwrap().nlink(), 1);
 }
 
@@ -118,13 +116,7 @@ fn a_running_backup_blocks_purges_and_other_backups() {
     let dir = fresh_dir("backup_exclusion");
     let (engine, client) = open_with_topic(&dir.join("data"), 1, small_segments_config());
     // Block the shard, so that the backup cannot get its snapshot.
-    let (release, held) = std::sync::mpsc::channel::<()>();
-    let (entered, has_entered) = std::sync::mpsc::channel();
-    drop(engine.run_on_shard(0, move |_| async move {
-        entered.send(()).unwrap();
-        let _ = held.recv();
-    }));
-    has_entered.recv().unwrap();
+    let release = block_shard(&engine, 0);
     let running = client.backup(dir.join("first"));
     assert!(matches!(client.backup(dir.join("second")).wait(), Err(BackupError::Running)));
     let purged = client.catalog().purge_topic(0, 0).wait();
@@ -146,7 +138,7 @@ fn a_failed_backup_cannot_be_opened_and_invalid_destinations_are_refused() {
     assert!(
         matches!(inside, Err(BackupError::InsideData { .. })) && !data.join("streams/7").exists()
     );
-    let segment = partition_dir(&data, PARTITION).join(segment_file_name(0));
+    let segment = segment_path(&data, PARTITION, 0);
     fs::remove_file(&segment).and_then(|()| fs::create_dir(&segment)).unwrap();
     let error = client.backup(&backup).wait().unwrap_err();
     assert!(error.to_string().contains("00000000000000000000.log"), "{error}");
@@ -164,11 +156,9 @@ fn a_backup_with_missing_data_is_incomplete_until_the_loss_is_accepted() {
     let dir = fresh_dir("backup_holes");
     let data = dir.join("data");
     let (engine, client) = open_with_topic(&data, 1, small_segments_config());
-    for tag in 0..18 {
-        client.append(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).wait().unwrap();
-    }
+    append_each(&client, PARTITION, 0..18, 300_000, Ack::Written);
     engine.close_blocking().unwrap();
-    let file = |segment| partition_dir(&data, PARTITION).join(segment_file_name(segment));
+    let file = |segment| segment_path(&data, PARTITION, segment);
     fs::remove_file(file(0)).unwrap();
     fs::File::options().write(true).open(file(8)).unwrap().set_len(700_000).unwrap();
     let (_engine, client) = reopen_and_assert_clean_shutdown(&data, 1);
@@ -216,7 +206,7 @@ fn holes_below_the_committed_start_neither_fail_a_backup_nor_count_as_its_damage
         assert_eq!(file_names(&partition_dir(&backup, PARTITION), ".damaged"), [""; 0]);
         let restored = builder(&backup, 1).open().unwrap();
         let served = poll_to_end(&restored.client(), PARTITION, start, 1 << 20);
-        let first = restored.client().poll(PARTITION, Poll::first()).wait().unwrap();
+        let first = polled(&restored.client(), PARTITION, Poll::first());
         assert_eq!((first.first_offset(), served.len() as u64), (Some(start), 14 - start));
     }
 }

@@ -8,10 +8,11 @@ use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use corelog::machine::Runtime;
-use corelog::{PartitionId, ShardContext, TopicConfig};
+use corelog::{PartitionId, ShardContext};
 use corelog_testkit::wait::until;
+use futures_lite::future::block_on;
 
-use crate::support::{builder, fresh_dir};
+use crate::support::*;
 
 /// A timer duration that is long enough to poll the timer once before it is due.
 const TIMER_DELAY: Duration = Duration::from_micros(10);
@@ -59,11 +60,7 @@ async fn is_woken_within_one_iteration(
 #[test]
 fn a_cross_shard_reply_wakes_a_busy_shard_within_one_loop_iteration() {
     let builder = builder(&fresh_dir("busy_shard"), 2).runtime(Runtime::Glommio);
-    let engine = builder.open().expect("a fresh directory opens");
-    let catalog = engine.client().catalog();
-    catalog.create_stream("s").wait().expect("it is new");
-    let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
-    catalog.create_topic(0, "t", config).wait().expect("it is new");
+    let (engine, _) = open_and_create_topic(builder, default_partitions(2));
     // In a single attempt, the reply may arrive after the iteration has ended. It always does while
     // the other shard gets no CPU time. So make many attempts.
     let count_fast_replies = |shard: ShardContext| async move {
@@ -76,9 +73,8 @@ fn a_cross_shard_reply_wakes_a_busy_shard_within_one_loop_iteration() {
         }
         fast_count
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("it starts");
     let fast_replies =
-        || runtime.block_on(engine.run_on_shard(0, count_fast_replies)).expect("it does not panic");
+        || block_on(engine.run_on_shard(0, count_fast_replies)).expect("it does not panic");
     until("an answer that does not wait for a turn to I/O", fast_replies, |fast_count| {
         *fast_count > 0
     });

@@ -1,24 +1,19 @@
 //! Using the engine from a tokio program, from a plain thread and from code on a shard.
 
-use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::mpsc;
-use std::task::Poll as Polled;
 
 use corelog::error::{AppendError, PollError};
 use corelog::internal::{ControlError, OffsetError, RunError, Unavailable};
 use corelog::{Ack, Poll, TopicConfig};
 use corelog_testkit::wait::{WAIT_TIMEOUT, until};
+use futures_lite::future::{block_on, poll_once};
 
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, fresh_dir, open_with_topic, poll_to_end,
-    tagged_batch,
-};
+use crate::support::*;
 
 #[tokio::test]
 async fn the_engine_can_be_used_from_tokio() {
     let dir = fresh_dir("tokio");
-    let open = tokio::task::spawn_blocking(move || crate::support::builder(&dir, 2).open());
+    let open = tokio::task::spawn_blocking(move || builder(&dir, 2).open());
     let engine = open.await.expect("it does not panic").expect("a fresh directory opens");
     let client = engine.client();
     client.catalog().create_stream("s").await.expect("the stream is new");
@@ -34,31 +29,26 @@ async fn the_engine_can_be_used_from_tokio() {
     client.flush(PARTITION, Ack::Durable).await.expect("the disk works");
     assert_eq!(client.watermarks(PARTITION).await.expect("it is open").durable(), 40);
     let records = client.poll(PARTITION, Poll::first()).await.expect("nothing is damaged");
-    assert_same_batches(PARTITION, &sent, &crate::support::verified_batches(&records));
+    assert_same_batches(PARTITION, &sent, &verified_batches(&records));
     let kept = records.to_owned();
     drop(records);
     let stats = client.stats().await.expect("the engine is open");
     assert_eq!(stats.shards.len(), 2);
     assert_eq!(stats.shards.iter().map(|shard| shard.partitions.len()).sum::<usize>(), 1);
     engine.close().await.expect("nothing is wrong");
-    assert_same_batches(PARTITION, &sent, &crate::support::verified_batches(&kept));
+    assert_same_batches(PARTITION, &sent, &verified_batches(&kept));
 }
 
 #[test]
 fn the_engine_can_be_used_from_plain_threads() {
     let dir = fresh_dir("threads");
-    let (engine, client) =
-        open_with_topic(&dir, 2, TopicConfig { partitions: 4, ..Default::default() });
+    let (engine, client) = open_with_topic(&dir, 2, default_partitions(4));
     std::thread::scope(|scope| {
         for partition in 0..4 {
             let client = client.clone();
             scope.spawn(move || {
-                let id = corelog::PartitionId { partition, ..PARTITION };
-                let append = |tag| {
-                    let bytes = tagged_batch(tag, 3, 200);
-                    let appended = client.append(id, bytes.clone(), Ack::Written).wait();
-                    SentBatch { bytes, acknowledgement: appended.expect("it fits") }
-                };
+                let id = nth_partition(partition);
+                let append = |tag| send_batch(&client, id, tagged_batch(tag, 3, 200), Ack::Written);
                 let sent: Vec<_> = (0..100).map(append).collect();
                 assert_same_batches(id, &sent, &poll_to_end(&client, id, 0, 10_000));
             });
@@ -70,13 +60,12 @@ fn the_engine_can_be_used_from_plain_threads() {
 #[test]
 fn code_on_a_shard_can_use_its_own_and_other_shards_partitions() {
     let dir = fresh_dir("on_shard");
-    let (engine, client) =
-        open_with_topic(&dir, 2, TopicConfig { partitions: 2, ..Default::default() });
+    let (engine, client) = open_with_topic(&dir, 2, default_partitions(2));
     let run = engine.run_on_shard(1, |shard| async move {
         assert_eq!(shard.index(), 1);
         let mut owned = 0;
         for partition in 0..2 {
-            let id = corelog::PartitionId { partition, ..PARTITION };
+            let id = nth_partition(partition);
             owned += u32::from(shard.owns(id));
             for tag in 0..10 {
                 shard.append(id, tagged_batch(tag, 1, 100), Ack::Written).await.expect("it fits");
@@ -90,8 +79,8 @@ fn code_on_a_shard_can_use_its_own_and_other_shards_partitions() {
     });
     assert_eq!(block_on(run).expect("it runs to its end"), 1, "one of two partitions is its own");
     for partition in 0..2 {
-        let id = corelog::PartitionId { partition, ..PARTITION };
-        assert_eq!(poll_to_end(&client, id, 0, 1 << 20).len(), 10);
+        let id = nth_partition(partition);
+        assert_eq!(read_all(&client, id).len(), 10);
     }
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -114,14 +103,10 @@ fn blocking_calls_on_a_shard_are_refused() {
         assert!(matches!(marks, Err(PollError::OnShard)), "{marks:?}");
         let create = inside.catalog().create_stream("inside").wait();
         assert!(matches!(create, Err(corelog::error::ChangeError::OnShard)), "{create:?}");
-        let stats = inside.stats().wait();
-        assert!(matches!(stats, Err(ControlError::Unavailable(Unavailable::OnShard))), "{stats:?}");
         let scope = corelog::internal::Scope::Partition(PARTITION);
-        let figures = inside.figures(scope).wait();
-        assert!(
-            matches!(figures, Err(ControlError::Unavailable(Unavailable::OnShard))),
-            "{figures:?}"
-        );
+        for error in [inside.stats().wait().err(), inside.figures(scope).wait().err()] {
+            assert!(matches!(error, Some(ControlError::Unavailable(Unavailable::OnShard))));
+        }
         let reopened = inside.reopen_partition(PARTITION).wait();
         assert!(reopened.is_err_and(|error| error.to_string().contains("shard's own thread")));
         let stored = inside.offset(PARTITION, corelog::consumers::ConsumerKey::group(1)).wait();
@@ -129,7 +114,7 @@ fn blocking_calls_on_a_shard_are_refused() {
             matches!(stored, Err(OffsetError::Unavailable(Unavailable::OnShard))),
             "{stored:?}"
         );
-        let opened = crate::support::builder(&other, 1).open().map(drop);
+        let opened = builder(&other, 1).open().map(drop);
         assert!(matches!(opened, Err(corelog::error::OpenError::OnShard)), "{opened:?}");
     });
     block_on(run).expect("it runs to its end");
@@ -161,7 +146,7 @@ fn a_panic_in_a_user_task_does_not_stop_the_shard() {
     let stats = || client.stats().wait().expect("the shard lives");
     let stats = until("the task panics", stats, |stats| stats.panics > 0);
     assert!(stats.panic.as_ref().is_some_and(|text| text.contains("with records")), "{stats:?}");
-    assert_eq!(poll_to_end(&client, PARTITION, 0, 1 << 20).len(), 1);
+    assert_eq!(read_all(&client, PARTITION).len(), 1);
     assert!(matches!(
         block_on(engine.run_on_shard(9, |_| async {})),
         Err(RunError::NoSuchShard { index: 9, shards: 1 })
@@ -177,7 +162,7 @@ fn closing_the_engine_drops_unfinished_user_tasks() {
     let (engine, _client) = open_with_topic(&dir, 1, TopicConfig::default());
     let (started, has_started) = mpsc::channel();
     let run = engine.run_on_shard(0, move |_| async move {
-        let note = DropNotifier(Some(started.clone()));
+        let note = DropNotifier(started.clone());
         started.send("started").expect("the test waits");
         std::future::pending::<()>().await;
         drop(note);
@@ -188,30 +173,11 @@ fn closing_the_engine_drops_unfinished_user_tasks() {
     assert!(matches!(block_on(run), Err(RunError::Closed)));
 }
 
-struct DropNotifier(Option<mpsc::Sender<&'static str>>);
+struct DropNotifier(mpsc::Sender<&'static str>);
 
 impl Drop for DropNotifier {
     fn drop(&mut self) {
-        let _ = self.0.take().expect("dropped once").send("dropped");
-    }
-}
-
-/// Blocks this thread on `future` without a runtime, since the engine's futures need none.
-pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    struct ThreadWaker(std::thread::Thread);
-    impl std::task::Wake for ThreadWaker {
-        fn wake(self: std::sync::Arc<Self>) {
-            self.0.unpark();
-        }
-    }
-    let waker = std::sync::Arc::new(ThreadWaker(std::thread::current())).into();
-    let mut cx = std::task::Context::from_waker(&waker);
-    let mut future = pin!(future);
-    loop {
-        match future.as_mut().poll(&mut cx) {
-            Polled::Ready(done) => return done,
-            Polled::Pending => std::thread::park(),
-        }
+        let _ = self.0.send("dropped");
     }
 }
 
@@ -223,17 +189,12 @@ fn dropping_append_futures_leaves_no_gap_or_duplicate_in_the_log() {
     for tag in 0..50 {
         let mut call = client.append(PARTITION, tagged_batch(tag, 1, 5000), Ack::Durable);
         if tag % 2 == 0 {
-            let polled_once = poll_fn(|cx| {
-                let _ = std::pin::Pin::new(&mut call).poll(cx);
-                Polled::Ready(())
-            });
-            block_on(polled_once);
+            block_on(poll_once(&mut call));
         }
         drop(call);
     }
-    let last =
-        client.append(PARTITION, tagged_batch(99, 1, 10), Ack::Durable).wait().expect("it fits");
-    let stored = poll_to_end(&client, PARTITION, 0, 1 << 20);
+    let last = append_one(&client, PARTITION, 99, 10, Ack::Durable);
+    let stored = read_all(&client, PARTITION);
     assert_eq!(stored.len() as u64, last.base_offset + 1, "all in a row, none twice");
     engine.close_blocking().expect("nothing is wrong");
 }

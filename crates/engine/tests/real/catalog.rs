@@ -1,44 +1,49 @@
 //! Creating, purging and deleting streams and topics that hold messages.
 
 use std::fs;
+use std::path::Path;
 
 use corelog::error::{AppendError, ChangeError, PollError};
 use corelog::internal::{Ident, Scope};
-use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
+use corelog::{Ack, Client, Engine, PartitionId, Poll};
 
-use crate::support::{
-    PARTITION, builder, file_names, fresh_dir, poll_to_end, reopen_and_assert_clean_shutdown,
-    small_segments_config, tagged_batch, wait_for_trash_to_shrink_to,
-};
+use crate::support::*;
 
-fn topic_config(partitions: u32) -> TopicConfig {
-    TopicConfig { partitions, ..small_segments_config() }
+/// Opens an engine with the stream `s`, which has `topics` with `partitions` partitions each.
+fn open_with_topics(
+    dir: &Path,
+    shards: usize,
+    topics: &[&str],
+    partitions: u32,
+) -> (Engine, Client) {
+    let (engine, client) = open_engine(builder(dir, shards));
+    client.catalog().create_stream("s").wait().expect("it is new");
+    for name in topics {
+        let created = client.catalog().create_topic("s", name, small_partitions(partitions));
+        created.wait().expect("it is new");
+    }
+    (engine, client)
 }
 
 /// Appends a batch whose payload contains `tag`, and returns its offset.
 fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64) -> u64 {
-    client.append(id, tagged_batch(tag, 1, 100), Ack::Written).wait().expect("it fits").base_offset
+    append_one(client, id, tag, 100, Ack::Written).base_offset
 }
 
 fn batch_count(client: &Client, id: PartitionId) -> usize {
-    poll_to_end(client, id, 0, 1 << 20).len()
+    read_all(client, id).len()
 }
 
 /// These are the per-partition statistics that a broker reports in its responses.
 #[test]
 fn partition_statistics_follow_appends_trims_purges_and_deletions() {
     let dir = fresh_dir("catalog_figures");
-    let engine = builder(&dir, 2).open().expect("a fresh directory opens");
-    let client = engine.client();
+    let (engine, client) = open_with_topics(&dir, 2, &["t", "u"], 3);
     let catalog = client.catalog();
-    catalog.create_stream("s").wait().expect("it is new");
     catalog.create_stream("empty").wait().expect("it is new");
-    for name in ["t", "u"] {
-        catalog.create_topic("s", name, topic_config(3)).wait().expect("it is new");
-    }
     let t = Scope::Topic { stream: 0, topic: 0 };
     let u = Scope::Topic { stream: 0, topic: 1 };
-    let second = PartitionId { partition: 1, ..PARTITION };
+    let second = nth_partition(1);
     let bytes = tagged_batch(1, 3, 100_000);
     for _ in 0..5 {
         client.append(second, bytes.clone(), Ack::Written).wait().expect("it fits");
@@ -50,7 +55,7 @@ fn partition_statistics_follow_appends_trims_purges_and_deletions() {
     };
     let empty = (1, 0, 0, None);
     let full = (2, 5 * bytes.len() as u64, 15, Some(14));
-    let ids = [0, 1, 2].map(|partition| PartitionId { partition, ..PARTITION });
+    let ids = [0, 1, 2].map(nth_partition);
     assert_eq!(statistics(t), (ids.to_vec(), vec![empty, full, empty]));
     assert_eq!(statistics(Scope::Partition(second)), (vec![second], vec![full]));
     assert_eq!(statistics(u).1, [empty; 3]);
@@ -71,16 +76,9 @@ fn partition_statistics_follow_appends_trims_purges_and_deletions() {
 #[test]
 fn a_deleted_topic_is_gone_at_once_and_a_topic_that_reuses_its_id_is_empty() {
     let dir = fresh_dir("catalog_delete");
-    let engine = builder(&dir, 2).open().expect("a fresh directory opens");
-    let client = engine.client();
+    let (engine, client) = open_with_topics(&dir, 2, &["t"], 3);
     let catalog = client.catalog();
-    catalog.create_stream("s").wait().expect("it is new");
-    catalog.create_topic("s", "t", topic_config(3)).wait().expect("it is new");
-    for partition in 0..3 {
-        for tag in 0..20 {
-            append_tagged_batch(&client, PartitionId { partition, ..PARTITION }, tag);
-        }
-    }
+    (0..3).for_each(|it| append_each(&client, nth_partition(it), 0..20, 100, Ack::Written));
     catalog.delete_topic("s", "t").wait().expect("it is there");
     let error = client.append(PARTITION, tagged_batch(1, 1, 1), Ack::Written).wait().unwrap_err();
     assert!(matches!(error, AppendError::UnknownPartition(_)), "{error}");
@@ -89,7 +87,7 @@ fn a_deleted_topic_is_gone_at_once_and_a_topic_that_reuses_its_id_is_empty() {
     wait_for_trash_to_shrink_to(&dir, 0);
     assert!(!dir.join("streams/0/topics").exists(), "nothing of it is left");
 
-    let made = catalog.create_topic("s", "another", topic_config(1)).wait().expect("it is new");
+    let made = catalog.create_topic("s", "another", small_partitions(1)).wait().expect("it is new");
     assert_eq!(made, (0, 0), "the id is used again");
     assert_eq!(batch_count(&client, PARTITION), 0);
     assert_eq!(append_tagged_batch(&client, PARTITION, 7), 0);
@@ -103,24 +101,17 @@ fn a_deleted_topic_is_gone_at_once_and_a_topic_that_reuses_its_id_is_empty() {
 #[test]
 fn a_purge_empties_only_the_selected_topic_or_stream() {
     let dir = fresh_dir("catalog_purge");
-    let engine = builder(&dir, 2).open().expect("a fresh directory opens");
-    let client = engine.client();
+    let (engine, client) = open_with_topics(&dir, 2, &["a", "b"], 2);
     let catalog = client.catalog();
-    catalog.create_stream("s").wait().expect("it is new");
-    for name in ["a", "b"] {
-        catalog.create_topic("s", name, topic_config(2)).wait().expect("it is new");
-    }
     let other = PartitionId::new(0, 1, 1);
     let last = PartitionId::new(0, 0, 1);
-    for tag in 0..5 {
-        for id in [PARTITION, last, other] {
-            append_tagged_batch(&client, id, tag);
-        }
+    for id in [PARTITION, last, other] {
+        append_each(&client, id, 0..5, 100, Ack::Written);
     }
     // Polled records stay readable after their partition is purged.
-    let out = client.poll(PARTITION, Poll::first()).wait().expect("it is there");
+    let out = polled(&client, PARTITION, Poll::first());
     catalog.purge_topic("s", "a").wait().expect("it is there");
-    assert_eq!(crate::support::verified_batches(&out).len(), 5);
+    assert_eq!(verified_batches(&out).len(), 5);
     assert_eq!([PARTITION, last, other].map(|id| batch_count(&client, id)), [0, 0, 5]);
     assert_eq!(append_tagged_batch(&client, PARTITION, 9), 0, "offsets begin again");
     drop(out);
@@ -136,13 +127,10 @@ fn a_purge_empties_only_the_selected_topic_or_stream() {
 #[test]
 fn only_the_highest_numbered_partitions_are_added_and_removed() {
     let dir = fresh_dir("catalog_partitions");
-    let engine = builder(&dir, 2).open().expect("a fresh directory opens");
-    let client = engine.client();
+    let (engine, client) = open_with_topics(&dir, 2, &["t"], 0);
     let catalog = client.catalog();
-    catalog.create_stream("s").wait().expect("it is new");
-    catalog.create_topic("s", "t", topic_config(0)).wait().expect("a topic may begin without any");
     catalog.add_partitions("s", "t", 3).wait().expect("there is room");
-    let id = |partition| PartitionId { partition, ..PARTITION };
+    let id = nth_partition;
     for partition in 0..3 {
         append_tagged_batch(&client, id(partition), 1);
     }
@@ -192,7 +180,10 @@ fn stream_topic_and_group_names_are_never_used_as_paths() {
     ];
     for name in strange {
         let stream = catalog.create_stream(name).wait().expect("any text is a name");
-        catalog.create_topic(stream.id, name, topic_config(1)).wait().expect("any text is a name");
+        catalog
+            .create_topic(stream.id, name, small_partitions(1))
+            .wait()
+            .expect("any text is a name");
         catalog.create_group(name, name, name).wait().expect("any text is a name");
         assert_eq!(catalog.group(name, name, name).expect("it is there").stream, stream.id);
     }
@@ -222,21 +213,11 @@ fn stream_topic_and_group_names_are_never_used_as_paths() {
 #[test]
 fn partition_directories_that_are_not_in_the_catalog_are_reported_and_kept() {
     let dir = fresh_dir("catalog_leftovers");
-    let engine = builder(&dir, 1).open().expect("a fresh directory opens");
-    let client = engine.client();
-    client.catalog().create_stream("s").wait().expect("it is new");
-    client.catalog().create_topic("s", "t", topic_config(2)).wait().expect("it is new");
+    let (engine, client) = open_with_topics(&dir, 1, &["t"], 2);
     append_tagged_batch(&client, PARTITION, 1);
     engine.close_blocking().expect("nothing is wrong");
     let partitions = dir.join("streams/0/topics/0/partitions");
-    let copy = |to: &str| {
-        let to = partitions.join(to);
-        fs::create_dir_all(&to).expect("the target is writable");
-        for file in fs::read_dir(partitions.join("0")).expect("it is there") {
-            let file = file.expect("it can be listed");
-            fs::copy(file.path(), to.join(file.file_name())).expect("it can be copied");
-        }
-    };
+    let copy = |to| copy_dir(&partitions.join("0"), &partitions.join(to));
     copy("7");
     // A directory without a manifest may belong to another program.
     copy("8");
@@ -264,21 +245,15 @@ fn partition_directories_that_are_not_in_the_catalog_are_reported_and_kept() {
 fn creating_a_topic_over_another_engines_data_keeps_that_data_in_the_trash() {
     let older = fresh_dir("catalog_older");
     let dir = fresh_dir("catalog_younger");
-    let create = |client: &Client| {
-        client.catalog().create_stream("s").wait().expect("it is new");
-        client.catalog().create_topic("s", "t", topic_config(1)).wait().expect("it is new");
-    };
-    let engine = builder(&older, 1).open().expect("a fresh directory opens");
-    create(&engine.client());
-    append_tagged_batch(&engine.client(), PARTITION, 1);
+    let (engine, client) = open_with_topics(&older, 1, &["t"], 1);
+    append_tagged_batch(&client, PARTITION, 1);
     engine.close_blocking().expect("nothing is wrong");
 
-    let engine = builder(&dir, 1).open().expect("a fresh directory opens");
-    let client = engine.client();
+    let (engine, client) = open_engine(builder(&dir, 1));
     fs::rename(older.join("streams"), dir.join("streams")).expect("it is one file system");
-    create(&client);
+    create_topic(&client, small_partitions(1));
     assert_eq!(batch_count(&client, PARTITION), 0);
-    client.catalog().purge_topic("s", "t").wait().expect("it is there");
+    client.catalog().purge_topic(0, 0).wait().expect("it is there");
     engine.close_blocking().expect("nothing is wrong");
     let (engine, _) = reopen_and_assert_clean_shutdown(&dir, 1);
     wait_for_trash_to_shrink_to(&dir, 1);

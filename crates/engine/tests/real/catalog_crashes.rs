@@ -7,20 +7,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use corelog::error::ChangeError;
-use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
+use corelog::{Ack, Client, PartitionId, Poll};
 use corelog_format::Manifest;
 
-use crate::support::{
-    builder, fresh_dir, reopen_and_assert_clean_shutdown, small_segments_config, tagged_batch,
-    verified_batches, wait_for_trash_to_shrink_to,
-};
+use crate::support::*;
 
 type CatalogChange = fn(&Client) -> Result<(), ChangeError>;
 
 /// Each kind of change that creates or deletes partitions, applied to the state from
 /// `create_initial_state`.
 const CATALOG_CHANGES: [(&str, CatalogChange); 8] = [
-    ("create a topic", |c| c.catalog().create_topic(0, "new", topic_config(3)).wait().map(drop)),
+    ("create a topic", |c| {
+        c.catalog().create_topic(0, "new", small_partitions(3)).wait().map(drop)
+    }),
     ("delete a topic", |c| c.catalog().delete_topic(0, "x").wait()),
     ("purge a topic", |c| c.catalog().purge_topic(0, "x").wait()),
     ("add partitions", |c| c.catalog().add_partitions(0, "x", 2).wait().map(drop)),
@@ -29,25 +28,20 @@ const CATALOG_CHANGES: [(&str, CatalogChange); 8] = [
     ("purge a stream", |c| c.catalog().purge_stream("s").wait()),
     ("delete and create again", |c| {
         let deleted = c.catalog().delete_topic(0, "x").wait();
-        deleted.and(c.catalog().create_topic(0, "z", topic_config(2)).wait().map(drop))
+        deleted.and(c.catalog().create_topic(0, "z", small_partitions(2)).wait().map(drop))
     }),
 ];
-
-fn topic_config(partitions: u32) -> TopicConfig {
-    TopicConfig { partitions, ..small_segments_config() }
-}
 
 /// Creates two streams. The first has two topics, with three partitions and one partition. Every
 /// partition has messages.
 fn create_initial_state(data: &Path) {
-    let engine = builder(data, 2).open().expect("a fresh directory opens");
-    let client = engine.client();
+    let (engine, client) = open_engine(builder(data, 2));
     let catalog = client.catalog();
     for name in ["s", "other"] {
         catalog.create_stream(name).wait().expect("it is new");
     }
     for (stream, name, partitions) in [(0, "x", 3), (0, "y", 1), (1, "x", 1)] {
-        catalog.create_topic(stream, name, topic_config(partitions)).wait().expect("it is new");
+        catalog.create_topic(stream, name, small_partitions(partitions)).wait().expect("it is new");
     }
     for id in partition_ids(&client) {
         let tag = u64::from(id.stream * 100 + id.topic * 10 + id.partition) + 1;
@@ -61,41 +55,12 @@ fn create_initial_state(data: &Path) {
 
 /// Returns all partitions in the catalog.
 fn partition_ids(client: &Client) -> Vec<PartitionId> {
-    let catalog = client.catalog();
-    let mut ids = Vec::new();
-    for stream in catalog.streams() {
-        for topic in catalog.topics(stream.id).expect("it is there") {
-            let partitions = 0..topic.partitions.len() as u32;
-            ids.extend(
-                partitions.map(|partition| PartitionId::new(stream.id, topic.id, partition)),
-            );
-        }
-    }
-    ids
+    client.catalog().incarnations().into_iter().map(|(id, _)| id).collect()
 }
 
 /// Returns the batches of every partition.
 fn batches_by_partition(client: &Client) -> BTreeMap<PartitionId, Vec<Vec<u8>>> {
-    let all = |id| {
-        let poll = Poll::first().max_bytes(1 << 20);
-        verified_batches(
-            &client.poll(id, poll).wait().unwrap_or_else(|error| panic!("{id}: {error}")),
-        )
-    };
-    partition_ids(client).into_iter().map(|id| (id, all(id))).collect()
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("the target is writable");
-    for entry in fs::read_dir(from).expect("it is there") {
-        let entry = entry.expect("it can be listed");
-        let to = to.join(entry.file_name());
-        if entry.file_type().expect("it has one").is_dir() {
-            copy_dir(&entry.path(), &to);
-        } else {
-            fs::copy(entry.path(), to).expect("it can be copied");
-        }
-    }
+    partition_ids(client).into_iter().map(|id| (id, read_all(client, id))).collect()
 }
 
 /// Returns the partition directories below `data`, each with the incarnation in its manifest.
@@ -142,13 +107,6 @@ fn apply_dir_operation(step: &PartitionDirOperation, data: &Path, data_after_cha
             copy_dir(&data_after_change.join(path), &data.join(path))
         }
     }
-}
-
-/// Waits until the trash is empty, then asserts that exactly the `wanted` partition directories
-/// exist.
-fn assert_only_expected_partition_dirs(data: &Path, wanted: &BTreeMap<PathBuf, u64>, what: &str) {
-    wait_for_trash_to_shrink_to(data, 0);
-    assert_eq!(&incarnations_on_disk(data), wanted, "{what}: directories and incarnations");
 }
 
 /// Applies `change` to the data directory `data`. Returns the contents of the catalog file right
@@ -221,7 +179,8 @@ fn startup_completes_a_catalog_change_after_a_crash_at_any_step() {
                 let gone = old.len().max(4) as u32 + 7;
                 let orphan = PartitionId::new(0, 0, gone);
                 assert!(client.poll(orphan, Poll::first()).wait().is_err());
-                assert_only_expected_partition_dirs(&data, &new, &what);
+                wait_for_trash_to_shrink_to(&data, 0);
+                assert_eq!(incarnations_on_disk(&data), new, "{what}");
                 engine.close_blocking().expect("nothing is wrong");
             }
             crashes += 1;

@@ -6,10 +6,8 @@ use corelog::error::AppendError::{Conflict, Replaced};
 use corelog::{Ack, Client, Position};
 use futures_lite::future::block_on;
 
-use crate::support::{
-    PARTITION, builder, create_topic, fresh_dir, open_with_topic, reopen_and_assert_clean_shutdown,
-    small_segments_config, tagged_batch,
-};
+use crate::journal_support::journaled_builder;
+use crate::support::*;
 
 fn append_position_at(client: &Client, offset: u64) -> Position {
     Position { incarnation: client.catalog().incarnation(PARTITION).unwrap(), offset }
@@ -18,19 +16,14 @@ fn append_position_at(client: &Client, offset: u64) -> Position {
 #[test]
 fn exactly_one_racing_writer_wins_each_offset() {
     for journal in [false, true] {
-        let engine = builder(&fresh_dir(&format!("race_{journal}")), 1).journal(journal);
-        let engine = engine.journal_bytes(1 << 20).journal_above(0).open().unwrap();
-        let client = engine.client();
-        create_topic(&client, small_segments_config());
-        let wins = |offset: &u64| match client
-            .append_if(
-                PARTITION,
-                append_position_at(&client, *offset),
-                tagged_batch(0, 2, 9),
-                Ack::Written,
-            )
-            .wait()
-        {
+        let builder = journaled_builder(&fresh_dir(&format!("race_{journal}")), 1);
+        let builder = builder.journal(journal).journal_bytes(1 << 20);
+        let (_engine, client) = open_and_create_topic(builder, small_segments_config());
+        let append_at = |offset| {
+            let position = append_position_at(&client, offset);
+            client.append_if(PARTITION, position, tagged_batch(0, 2, 9), Ack::Written).wait()
+        };
+        let wins = |offset: &u64| match append_at(*offset) {
             Err(Conflict { end }) if end > *offset => false,
             result => {
                 assert_eq!(result.unwrap().base_offset, *offset);

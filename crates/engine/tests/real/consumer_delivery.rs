@@ -5,19 +5,14 @@ use corelog::internal::format::{Identifier, Name};
 use corelog::{Ack, Engine, Poll, Topic, TopicConfig};
 use corelog_testkit::wait::until;
 
-use crate::support::{PARTITION, builder, fresh_dir, open_with_topic, tagged_batch};
+use crate::support::*;
 
 const MIB: u64 = 1 << 20;
 
 /// Opens a topic with two partitions and a size limit of 2 MiB each.
 fn open_jobs(engine: &Engine) -> [Topic; 2] {
-    let catalog = engine.client().catalog();
-    if catalog.topic("shop", "jobs").is_none() {
-        catalog.create_stream("shop").wait().unwrap();
-        let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
-        catalog.create_topic("shop", "jobs", config).wait().unwrap();
-    }
-    let jobs = engine.topic("shop", "jobs").unwrap().with_ack(Ack::Written);
+    let jobs = engine.topic_with("shop", "jobs", default_partitions(2)).wait().unwrap();
+    let jobs = jobs.with_ack(Ack::Written);
     jobs.set_max_bytes(4 * MIB).wait().unwrap();
     [0, 1].map(|number| jobs.partition(number).unwrap())
 }
@@ -78,11 +73,10 @@ fn names_with_equal_hashes_have_their_own_offsets() {
     client.store_offset(PARTITION, hash, 50, Ack::Durable).wait().unwrap();
     engine.close_blocking().unwrap();
 
-    let engine = builder(&dir, 1).open().unwrap();
-    let client = engine.client();
+    let (_engine, client) = open_engine(builder(&dir, 1));
     let offset = |key| client.offset(PARTITION, key).wait().unwrap();
     assert_eq!([second, hash].map(offset), [None, Some(50)]);
-    let polled = client.poll(PARTITION, Poll::next(second).auto_commit(second)).wait().unwrap();
+    let polled = polled(&client, PARTITION, Poll::next(second).auto_commit(second));
     assert_eq!(polled.messages(), 100);
     assert_eq!([first, second].map(offset), [Some(50), Some(99)]);
 }
@@ -91,9 +85,9 @@ fn names_with_equal_hashes_have_their_own_offsets() {
 fn a_poll_that_cannot_commit_fails() {
     let dir = fresh_dir("one_consumer_too_many");
     let (_engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    client.append(PARTITION, tagged_batch(0, 1, 1), Ack::Durable).wait().unwrap();
+    append_one(&client, PARTITION, 0, 1, Ack::Durable);
     let poll = |number| {
-        let key = ConsumerKey::consumer(Identifier::Numeric(number));
+        let key = ConsumerKey::numbered(number);
         client.poll(PARTITION, Poll::next(key).auto_commit(key)).wait().map(|it| it.messages())
     };
     (0..10_000).for_each(|number| assert_eq!(poll(number).unwrap(), 1));
@@ -106,24 +100,18 @@ fn a_restart_keeps_a_provisional_commit_only_if_it_was_confirmed() {
     let dir = fresh_dir("provisional_commits");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     client.append(PARTITION, tagged_batch(0, 5, 1), Ack::Durable).wait().unwrap();
-    let keys = [1, 2].map(|number| ConsumerKey::consumer(Identifier::Numeric(number)));
+    let keys = [1, 2].map(ConsumerKey::numbered);
     let [delivered, _undelivered] = keys.map(|key| {
         client.store_offset(PARTITION, key, 0, Ack::Durable).wait().unwrap();
         let polled = client.poll(PARTITION, Poll::next(key).commit_provisionally(key)).wait();
         polled.unwrap().take_provisional_commit().unwrap()
     });
-    client
-        .store_offset(PARTITION, ConsumerKey::consumer(Identifier::Numeric(3)), 0, Ack::Durable)
-        .wait()
-        .unwrap();
-    let file = crate::support::partition_dir(&dir, PARTITION).join("consumer_offsets");
+    client.store_offset(PARTITION, ConsumerKey::numbered(3), 0, Ack::Durable).wait().unwrap();
+    let file = partition_dir(&dir, PARTITION).join("consumer_offsets");
     let unconfirmed = std::fs::read(&file).unwrap();
     delivered.confirm();
-    until(
-        "the confirmed commit is stored",
-        || std::fs::read(&file).unwrap() != unconfirmed,
-        |it| *it,
-    );
+    let is_changed = || std::fs::read(&file).unwrap() != unconfirmed;
+    until("the confirmed commit is stored", is_changed, |it| *it);
     engine.close_blocking().unwrap();
 
     let engine = builder(&dir, 1).open().unwrap();

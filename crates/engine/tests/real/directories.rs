@@ -8,9 +8,7 @@ use corelog::error::OpenError;
 use corelog::internal::LockError;
 use corelog::{Ack, TopicConfig};
 
-use crate::support::{
-    PARTITION, builder, fresh_dir, open_with_topic, reopen_and_assert_clean_shutdown, tagged_batch,
-};
+use crate::support::*;
 
 fn expect_open_error(dir: &Path) -> OpenError {
     let error = builder(dir, 1).open().map(drop).expect_err("it must be refused");
@@ -23,7 +21,7 @@ fn expect_open_error(dir: &Path) -> OpenError {
 fn a_missing_directory_is_created_with_its_parents() {
     let dir = fresh_dir("missing").join("a/b/c");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    client.append(PARTITION, tagged_batch(1, 1, 1), Ack::Durable).wait().expect("it fits");
+    append_one(&client, PARTITION, 1, 1, Ack::Durable);
     engine.close_blocking().expect("nothing is wrong");
     reopen_and_assert_clean_shutdown(&dir, 1).0.close_blocking().expect("nothing is wrong");
 }
@@ -57,15 +55,8 @@ fn a_data_directory_can_be_opened_by_only_one_engine() {
     let two = fresh_dir("engine_two");
     let (first, first_client) = open_with_topic(&one, 1, TopicConfig::default());
     let (second, second_client) = open_with_topic(&two, 1, TopicConfig::default());
-    for tag in 0..10 {
-        first_client
-            .append(PARTITION, tagged_batch(tag, 1, 1), Ack::Written)
-            .wait()
-            .expect("it fits");
-        second_client
-            .append(PARTITION, tagged_batch(tag, 1, 1), Ack::Written)
-            .wait()
-            .expect("it fits");
+    for client in [&first_client, &second_client] {
+        append_each(client, PARTITION, 0..10, 1, Ack::Written);
     }
     let here = std::process::id();
     let error = expect_open_error(&one);

@@ -18,15 +18,10 @@ use corelog::{Ack, Client, Poll, TopicConfig};
 use corelog_format::{Expect, Step, scan};
 use rustix::fs::{FlockOperation, flock};
 
-use crate::support::{
-    PARTITION, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_to_end,
-    reopen_and_assert_clean_shutdown, small_segments_config, tagged_batch, verified_batches,
-};
+use crate::support::*;
 
 fn append_tagged_batch(client: &Client, tag: u64, len: usize) -> u64 {
-    let appended =
-        client.append(PARTITION, tagged_batch(tag, 1, len), Ack::Written).wait().expect("it fits");
-    appended.base_offset
+    append_one(client, PARTITION, tag, len, Ack::Written).base_offset
 }
 
 fn segment_count(client: &Client) -> usize {
@@ -66,7 +61,7 @@ fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
     let dir = fresh_dir("full_segment");
     let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
     append_tagged_batch(&client, 0, 100);
-    let first = client.poll(PARTITION, Poll::first().max_messages(1)).wait().expect("it is served");
+    let first = polled(&client, PARTITION, Poll::first().max_messages(1));
     let first = verified_batches(&first);
     let mut tag = 1;
     for rolled in 1..4 {
@@ -77,8 +72,8 @@ fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
         }
     }
     assert!(tag > 3 * (1 << 20) / 60_400, "each is filled: {tag}");
-    assert_eq!(poll_to_end(&client, PARTITION, 0, 1 << 20).len() as u64, tag);
-    let again = client.poll(PARTITION, Poll::first().max_messages(1)).wait().expect("it is served");
+    assert_eq!(read_all(&client, PARTITION).len() as u64, tag);
+    let again = polled(&client, PARTITION, Poll::first().max_messages(1));
     assert_eq!(verified_batches(&again), first);
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -102,14 +97,14 @@ fn a_reader_polling_by_offset_continues_across_segment_rolls_and_deleted_segment
         let mut next = 0;
         while next < MESSAGES {
             let poll = Poll::offset(next).max_bytes(150_000).max_wait(Duration::from_secs(5));
-            let records = client.poll(PARTITION, poll).wait().expect("nothing is damaged");
+            let records = polled(&client, PARTITION, poll);
             match records.is_empty() {
                 true => assert!(records.end_offset() == next, "only the end has nothing"),
                 false => assert_eq!(records.first_offset(), Some(next), "no gap or repeat"),
             }
             next = records.next_offset();
         }
-        let end = client.poll(PARTITION, Poll::offset(next)).wait().expect("it is served");
+        let end = polled(&client, PARTITION, Poll::offset(next));
         assert!(end.is_empty() && end.end_offset() == next);
     });
     assert!(done.into_inner() && segment_count(&client) > 6);
@@ -117,7 +112,7 @@ fn a_reader_polling_by_offset_continues_across_segment_rolls_and_deleted_segment
     let mut next = 10;
     let peek = |next| {
         let poll = Poll::offset(next).max_messages(1);
-        client.poll(PARTITION, poll).wait().expect("it is served")
+        polled(&client, PARTITION, poll)
     };
     assert_eq!(peek(next).first_offset(), Some(10));
     let trimmed = client.delete_segments(PARTITION, 3).wait().expect("nothing is wrong");
@@ -177,11 +172,11 @@ fn reading_segment_files_directly_finds_durable_batches_and_changes_nothing() {
         append_tagged_batch(&client, tag, 60_000);
     }
     client.flush(PARTITION, Ack::Durable).wait().expect("the disk works");
-    let served = poll_to_end(&client, PARTITION, 0, 1 << 20);
+    let served = read_all(&client, PARTITION);
     assert!(read_batches_from_segment_files(&dir) == served, "beside an engine that runs");
     // The direct read has not disturbed the engine.
     append_tagged_batch(&client, 40, 60_000);
-    let stored = poll_to_end(&client, PARTITION, 0, 1 << 20);
+    let stored = read_all(&client, PARTITION);
     engine.close_blocking().expect("nothing is wrong");
 
     for index in file_names(&partition_dir(&dir, PARTITION), ".index") {
@@ -195,7 +190,7 @@ fn reading_segment_files_directly_finds_durable_batches_and_changes_nothing() {
     assert!(before == after);
     // The engine rebuilds the missing indexes.
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
-    assert!(poll_to_end(&client, PARTITION, 0, 1 << 20) == stored);
+    assert!(read_all(&client, PARTITION) == stored);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -203,11 +198,10 @@ fn reading_segment_files_directly_finds_durable_batches_and_changes_nothing() {
 /// the lock on one segment, as a previous process does until it has fully exited.
 fn dir_with_locked_segment(name: &str) -> (PathBuf, fs::File) {
     let dir = fresh_dir(name);
-    let config = TopicConfig { partitions: 3, ..TopicConfig::default() };
-    let (engine, client) = open_with_topic(&dir, 1, config);
+    let (engine, client) = open_with_topic(&dir, 1, default_partitions(3));
     append_tagged_batch(&client, 1, 100);
     engine.close_blocking().expect("nothing is wrong");
-    let log = partition_dir(&dir, PARTITION).join("00000000000000000000.log");
+    let log = segment_path(&dir, PARTITION, 0);
     let held = fs::File::open(log).expect("it is there");
     flock(&held, FlockOperation::LockExclusive).expect("nobody has it");
     (dir, held)
@@ -240,7 +234,7 @@ fn a_slow_startup_reports_progress_and_can_be_cancelled() {
     assert_eq!((progress.done, progress.partitions), (0, 3), "the first partition blocks all");
     for engine in [engine, builder(&other, 1).open().expect("the lock went")] {
         assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
-        assert_eq!(poll_to_end(&engine.client(), PARTITION, 0, 1 << 20).len(), 1);
+        assert_eq!(read_all(&engine.client(), PARTITION).len(), 1);
         engine.close_blocking().expect("nothing is wrong");
     }
 }

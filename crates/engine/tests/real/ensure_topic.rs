@@ -7,9 +7,7 @@ use corelog::error::ChangeError;
 use corelog::internal::OptionError;
 use corelog::{Ack, TopicConfig};
 
-use crate::support::{
-    builder, fresh_dir, reopen_and_assert_clean_shutdown, small_segments_config, tagged_batch,
-};
+use crate::support::*;
 
 #[test]
 fn concurrent_and_repeated_ensure_topic_calls_return_the_same_partitions() {
@@ -17,17 +15,12 @@ fn concurrent_and_repeated_ensure_topic_calls_return_the_same_partitions() {
     for run in 1..=2 {
         let (_engine, client) = reopen_and_assert_clean_shutdown(&dir, 2);
         let catalog = client.catalog();
-        let config = TopicConfig { partitions: 3, ..small_segments_config() };
         thread::scope(|scope| {
             for topic in ["a", "b"].repeat(4) {
-                scope.spawn({
-                    let client = &client;
-                    let config = config.clone();
-                    move || {
-                        let ids =
-                            client.catalog().ensure_topic("shop", topic, config).wait().unwrap();
-                        client.append(ids[2], tagged_batch(0, 1, 10), Ack::Written).wait().unwrap();
-                    }
+                scope.spawn(|| {
+                    let ids =
+                        catalog.ensure_topic("shop", topic, small_partitions(3)).wait().unwrap();
+                    append_one(&client, ids[2], 0, 10, Ack::Written);
                 });
             }
         });
@@ -48,7 +41,7 @@ fn ensure_topic_refuses_other_settings_and_creates_nothing_on_failure() {
     let before = catalog.topic("shop", "orders");
     let message_expiry = Some(Duration::from_secs(1));
     assert_eq!(ensure(TopicConfig::default()).unwrap(), ids);
-    ensure(TopicConfig { partitions: 2, ..small_segments_config() }).unwrap_err();
+    ensure(small_partitions(2)).unwrap_err();
     ensure(TopicConfig { message_expiry, ..small_segments_config() }).unwrap_err();
     for (config, name) in [
         (TopicConfig { segment_bytes: 16 << 20, ..TopicConfig::default() }, "segment_bytes"),

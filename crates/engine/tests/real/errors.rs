@@ -9,7 +9,7 @@ use corelog::internal::{
     Condition, ControlError, GroupOffsetError, IoError, IoOp, ReopenError, Unavailable,
 };
 
-use crate::support::{PARTITION, builder, fresh_dir};
+use crate::support::*;
 
 #[test]
 fn an_error_reports_whether_to_retry_and_whether_the_batch_may_be_stored() {

@@ -8,9 +8,7 @@ use corelog::internal::storage::TrimError;
 use corelog::{Ack, Engine, Poll, Topic};
 
 use crate::handles::{append_numbers, offsets};
-use crate::support::{
-    PARTITION, builder, file_names, fresh_dir, partition_dir, small_segments_config,
-};
+use crate::support::*;
 
 fn open(dir: &Path) -> (Engine, Topic) {
     let engine = builder(dir, 1).open().unwrap();
@@ -113,7 +111,7 @@ fn the_start_of_a_log_is_stored_unless_a_state_machine_records_it() {
     let backup = fresh_dir("trim_set_start_backup");
     let first_offset = |engine: &Engine| {
         engine.client().log(PARTITION).set_visible(10).wait().unwrap();
-        engine.client().poll(PARTITION, Poll::first()).wait().unwrap().first_offset()
+        polled(&engine.client(), PARTITION, Poll::first()).first_offset()
     };
     let (engine, orders) = open(&dir);
     append_numbers(&orders, 10);

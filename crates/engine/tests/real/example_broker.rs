@@ -10,7 +10,7 @@ use std::thread;
 
 use corelog_testkit::wait::until;
 
-use crate::support::{child_test_command, fresh_dir, test_dir_if_child_process};
+use crate::support::*;
 
 #[path = "../../examples/embed_tokio.rs"]
 #[expect(dead_code, reason = "its main is that of a program of its own")]

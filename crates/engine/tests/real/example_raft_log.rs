@@ -11,7 +11,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::{EntryPayload, RaftSnapshotBuilder, StorageError};
 
-use crate::support::{builder, fresh_dir};
+use crate::support::*;
 use example::{RaftLog, Types};
 
 #[path = "../../examples/raft_log.rs"]

@@ -2,14 +2,10 @@
 //! `replication.rs` runs the mirror example, and `example_broker.rs` the broker.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
 
-use corelog::{Ack, PartitionId, TopicConfig};
+use corelog::Ack;
 
-use crate::support::{
-    PARTITION, builder, fresh_dir, open_with_topic, partition_dir, small_segments_config,
-    tagged_batch,
-};
+use crate::support::*;
 
 macro_rules! example {
     ($name:ident, $path:literal) => {
@@ -44,21 +40,11 @@ fn the_tail_example_resumes_from_its_stored_offset() {
 #[test]
 fn the_recover_example_reports_damage_and_reads_the_rest() {
     let dir = fresh_dir("example_recover");
-    let config = TopicConfig { partitions: 3, ..small_segments_config() };
-    let (engine, client) = open_with_topic(&dir, 1, config);
-    let id = |partition| PartitionId { partition, ..PARTITION };
-    for partition in 0..3 {
-        for tag in 0..10 {
-            let appended =
-                client.append(id(partition), tagged_batch(tag, 1, 5_000), Ack::Written).wait();
-            appended.expect("it fits");
-        }
-    }
+    let (engine, client) = open_with_topic(&dir, 1, small_partitions(3));
+    (0..3).for_each(|it| append_each(&client, nth_partition(it), 0..10, 5_000, Ack::Written));
     engine.close_blocking().expect("nothing is wrong");
-    let log = partition_dir(&dir, id(1)).join("00000000000000000000.log");
-    let log = fs::OpenOptions::new().write(true).open(log).expect("it is there");
-    log.write_all_at(&[0xEE; 64], 20_000).expect("it can be written");
-    let manifest = partition_dir(&dir, id(2)).join("manifest");
+    overwrite(&segment_path(&dir, nth_partition(1), 0), 20_000, &[0xEE; 64]);
+    let manifest = partition_dir(&dir, nth_partition(2)).join("manifest");
     fs::remove_file(&manifest).expect("it is there");
     fs::create_dir(&manifest).expect("it can be made");
     let found = recover::recover_and_read_all(&dir).expect("it runs");

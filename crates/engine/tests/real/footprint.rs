@@ -10,16 +10,11 @@ use corelog::machine::Runtime;
 use corelog::{Ack, Engine, Limits, TopicConfig};
 use corelog_testkit::wait::until;
 
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, create_topic, poll_to_end,
-    rerun_test_in_child_process, tagged_batch,
-};
+use crate::support::*;
 
 /// Returns the resident anonymous memory in MiB, which excludes the test binary.
 fn resident_mib() -> usize {
-    let status = fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
-    line.split_whitespace().next().unwrap().parse::<usize>().unwrap() >> 10
+    process_status_kib("RssAnon:") >> 10
 }
 
 /// Returns the bytes registered with all io_uring rings of the process, or 0 if the locked-memory
@@ -47,19 +42,9 @@ fn assert_pool_starts_small_and_grows(dir: &Path, shards: usize) {
         // the bound that is asserted below.
         let builder =
             builder.shards(shards).limits(limits).huge_pages(cfg!(target_arch = "x86_64"));
-        let engine = builder.clone().open().unwrap();
-        let client = engine.client();
-        create_topic(&client, TopicConfig::default());
-        let send = |tag, len| {
-            let bytes = tagged_batch(tag, 1, len);
-            SentBatch {
-                acknowledgement: client
-                    .append(PARTITION, bytes.clone(), Ack::Written)
-                    .wait()
-                    .unwrap(),
-                bytes,
-            }
-        };
+        let (engine, client) = open_and_create_topic(builder.clone(), TopicConfig::default());
+        let send =
+            |tag, len| send_batch(&client, PARTITION, tagged_batch(tag, 1, len), Ack::Written);
         let mut sent: Vec<_> = (0..100).map(|tag| send(tag, 100)).collect();
         let grown = resident_mib().saturating_sub(before);
         assert!(grown <= 8 + 8 * shards, "{runtime}: {grown} MiB");
@@ -83,10 +68,7 @@ fn assert_pool_starts_small_and_grows(dir: &Path, shards: usize) {
 
 #[test]
 fn buffer_pools_start_small_and_grow_under_load() {
-    let Some(dir) = rerun_test_in_child_process(
-        "footprint::buffer_pools_start_small_and_grow_under_load",
-        &["env"],
-    ) else {
+    let Some(dir) = rerun_in_child(&[]) else {
         return;
     };
     assert_pool_starts_small_and_grows(&dir, 1);
@@ -94,10 +76,7 @@ fn buffer_pools_start_small_and_grow_under_load() {
 
 #[test]
 fn prefault_makes_buffer_pools_resident_at_startup() {
-    let Some(dir) = rerun_test_in_child_process(
-        "footprint::prefault_makes_buffer_pools_resident_at_startup",
-        &["env"],
-    ) else {
+    let Some(dir) = rerun_in_child(&[]) else {
         return;
     };
     for runtime in [Runtime::Ring, Runtime::Epoll] {
@@ -114,8 +93,7 @@ fn prefault_makes_buffer_pools_resident_at_startup() {
 fn buffer_pools_grow_despite_a_low_memlock_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
-    let name = "footprint::buffer_pools_grow_despite_a_low_memlock_limit";
-    let Some(dir) = rerun_test_in_child_process(name, &["env"]) else { return };
+    let Some(dir) = rerun_in_child(&[]) else { return };
     let mut sets = capabilities(None).unwrap();
     sets.effective.remove(CapabilitySet::IPC_LOCK);
     set_capabilities(None, sets).unwrap();

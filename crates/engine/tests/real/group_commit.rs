@@ -3,7 +3,7 @@
 use corelog::{Ack, ShardContext, TopicConfig};
 use futures_lite::future::block_on;
 
-use crate::support::{PARTITION, fresh_dir, open_with_topic, tagged_batch};
+use crate::support::*;
 
 #[test]
 fn concurrent_durable_appends_of_producers_on_a_shard_share_one_write() {

@@ -2,8 +2,8 @@
 //! refused.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -12,13 +12,10 @@ use corelog::internal::{
     ClientId, GroupError, GroupId, GroupOffsetError, GroupPollError, Member, OffsetError,
     Unavailable, storage,
 };
-use corelog::{Ack, Client, Engine, Limits, PartitionId, Poll, Records, TopicConfig};
+use corelog::{Ack, Client, Engine, Limits, Poll, Records, TopicConfig};
 use corelog_testkit::wait::until;
 
-use crate::support::{
-    PARTITION, builder, fresh_dir, open_with_topic, reopen_and_assert_clean_shutdown, small_limits,
-    tagged_batch,
-};
+use crate::support::*;
 
 const GROUP: GroupId = GroupId::new(0, 0, 0);
 const MEMBER_A: Member = Member { group: GROUP, client: ClientId(0xA) };
@@ -26,8 +23,8 @@ const MEMBER_B: Member = Member { group: GROUP, client: ClientId(0xB) };
 
 /// Opens an engine with one topic of `partitions` partitions and the group [`GROUP`].
 fn open_with_group(name: &str, shards: usize, partitions: u32) -> (Engine, Client) {
-    let config = TopicConfig { partitions, ..TopicConfig::default() };
-    let (engine, client) = open_with_topic(&fresh_dir(name), shards, config);
+    let (engine, client) =
+        open_with_topic(&fresh_dir(name), shards, default_partitions(partitions));
     let made = client.catalog().create_group(0, 0, "readers").wait().expect("it is new");
     assert_eq!(made, (0, 0, 0));
     (engine, client)
@@ -43,7 +40,7 @@ fn poll_from_group_offset() -> Poll {
 }
 
 /// Polls as `member` from the group's stored offset, and returns the offsets of the messages.
-fn poll_and_return_offsets(
+fn poll_offsets(
     client: &Client,
     member: Member,
     partition: u32,
@@ -201,37 +198,26 @@ fn requests_of_non_members_and_non_owners_are_refused_with_the_reason() {
     let not_member = GroupError::NotMember(MEMBER_A);
     assert_eq!(groups.sync(MEMBER_A), Err(not_member.clone()));
     assert_eq!(groups.leave(MEMBER_A), Err(not_member.clone()));
-    assert_poll_refused(poll_and_return_offsets(&client, MEMBER_A, 1), not_member.clone());
-    assert_offset_request_refused(
-        client.store_offset_as(MEMBER_A, 1, 0, Ack::Durable).wait(),
-        not_member.clone(),
-    );
-    assert_offset_request_refused(
-        client.delete_offset_as(MEMBER_A, 1, Ack::Durable).wait(),
-        not_member,
-    );
+    let assert_all_refused = |member, want: GroupError| {
+        assert_poll_refused(poll_offsets(&client, member, 1), want.clone());
+        let stored = client.store_offset_as(member, 1, 0, Ack::Durable).wait();
+        assert_offset_request_refused(stored, want.clone());
+        assert_offset_request_refused(
+            client.delete_offset_as(member, 1, Ack::Durable).wait(),
+            want,
+        );
+    };
+    assert_all_refused(MEMBER_A, not_member);
     let elsewhere = Member { group: GroupId::new(0, 0, 1), ..MEMBER_A };
     assert_eq!(groups.join(elsewhere), Err(GroupError::Unknown(elsewhere.group)));
-    assert_poll_refused(
-        poll_and_return_offsets(&client, elsewhere, 0),
-        GroupError::Unknown(elsewhere.group),
-    );
+    assert_poll_refused(poll_offsets(&client, elsewhere, 0), GroupError::Unknown(elsewhere.group));
 
     assert_eq!(groups.join(MEMBER_A).expect("there is room").partitions, [0, 1]);
-    assert_eq!(poll_and_return_offsets(&client, MEMBER_A, 1).expect("it is A's"), [0, 1, 2]);
+    assert_eq!(poll_offsets(&client, MEMBER_A, 1).expect("it is A's"), [0, 1, 2]);
     assert_eq!(groups.join(MEMBER_B).expect("there is room").partitions, [], "1 is under way");
     let leaving = GroupError::Leaving { member: MEMBER_A, partition: 1 };
-    assert_poll_refused(poll_and_return_offsets(&client, MEMBER_A, 1), leaving);
-    let member = MEMBER_B;
-    let partition = 1;
-    assert_poll_refused(
-        poll_and_return_offsets(&client, MEMBER_B, 1),
-        GroupError::NotOwner { member, partition },
-    );
-    let stored = client.store_offset_as(MEMBER_B, 1, 0, Ack::Durable).wait();
-    assert_offset_request_refused(stored, GroupError::NotOwner { member, partition });
-    let deleted = client.delete_offset_as(MEMBER_B, 1, Ack::Durable).wait();
-    assert_offset_request_refused(deleted, GroupError::NotOwner { member, partition });
+    assert_poll_refused(poll_offsets(&client, MEMBER_A, 1), leaving);
+    assert_all_refused(MEMBER_B, GroupError::NotOwner { member: MEMBER_B, partition: 1 });
 
     // The partition moves to B only after A has stored the offset of its last polled message.
     client.store_offset_as(MEMBER_A, 1, 1, Ack::Appended).wait().expect("it is A's");
@@ -245,11 +231,11 @@ fn requests_of_non_members_and_non_owners_are_refused_with_the_reason() {
     assert_eq!(assigned_partitions(&client, MEMBER_B), [], "what was refused does not count");
     client.store_offset_as(MEMBER_A, 1, 2, Ack::Appended).wait().expect("it is A's");
     assert_eq!(assigned_partitions(&client, MEMBER_B), [1]);
-    assert_eq!(poll_and_return_offsets(&client, MEMBER_B, 1).expect("it is B's"), [0; 0]);
+    assert_eq!(poll_offsets(&client, MEMBER_B, 1).expect("it is B's"), [0; 0]);
     append(&client, 1, 1);
-    assert_eq!(poll_and_return_offsets(&client, MEMBER_B, 1).expect("it is B's"), [3]);
+    assert_eq!(poll_offsets(&client, MEMBER_B, 1).expect("it is B's"), [3]);
 
-    let missing = PartitionId { partition: 2, ..PARTITION };
+    let missing = nth_partition(2);
     match client.poll_as(MEMBER_A, 2, poll_from_group_offset()).wait() {
         Err(GroupPollError::Poll(PollError::UnknownPartition(id))) => assert_eq!(id, missing),
         other => panic!("{other:?}"),
@@ -286,29 +272,23 @@ fn uncommitted_messages_of_a_disconnected_member_are_redelivered() {
     assert_eq!(groups.disconnect(MEMBER_A.client), 1);
     assert_eq!((groups.of(MEMBER_A.client), groups.disconnect(MEMBER_A.client)), (vec![], 0));
     assert_eq!(assigned_partitions(&client, MEMBER_B), [0, 1]);
-    assert_eq!(poll_and_return_offsets(&client, MEMBER_B, 1).expect("it is B's"), [2, 3]);
-    assert_eq!(poll_and_return_offsets(&client, MEMBER_B, 0).expect("it is B's"), [0, 1, 2, 3]);
-    assert_poll_refused(
-        poll_and_return_offsets(&client, MEMBER_A, 1),
-        GroupError::NotMember(MEMBER_A),
-    );
+    assert_eq!(poll_offsets(&client, MEMBER_B, 1).expect("it is B's"), [2, 3]);
+    assert_eq!(poll_offsets(&client, MEMBER_B, 0).expect("it is B's"), [0, 1, 2, 3]);
+    assert_poll_refused(poll_offsets(&client, MEMBER_A, 1), GroupError::NotMember(MEMBER_A));
     engine.close_blocking().expect("nothing is wrong");
 }
 
 #[test]
 fn a_member_that_never_commits_loses_the_partition_after_the_timeout() {
     let timeout = Duration::from_millis(300);
-    let engine = builder(&fresh_dir("groups_patience"), 1)
-        .limits(Limits { group_patience: timeout, group_members: 2, ..small_limits() })
-        .open()
-        .expect("a fresh directory opens");
-    let client = engine.client();
-    crate::support::create_topic(&client, TopicConfig { partitions: 2, ..TopicConfig::default() });
+    let limits = Limits { group_patience: timeout, group_members: 2, ..small_limits() };
+    let builder = builder(&fresh_dir("groups_patience"), 1).limits(limits);
+    let (engine, client) = open_and_create_topic(builder, default_partitions(2));
     client.catalog().create_group(0, 0, "readers").wait().expect("it is new");
     append(&client, 1, 1);
     let groups = client.groups();
     groups.join(MEMBER_A).expect("there is room");
-    assert_eq!(poll_and_return_offsets(&client, MEMBER_A, 1).expect("it is A's"), [0]);
+    assert_eq!(poll_offsets(&client, MEMBER_A, 1).expect("it is A's"), [0]);
     let begun = Instant::now();
     groups.join(MEMBER_B).expect("there is room");
     let third = Member { client: ClientId(3), ..MEMBER_A };
@@ -320,11 +300,9 @@ fn a_member_that_never_commits_loses_the_partition_after_the_timeout() {
         |owned| !owned.is_empty(),
     );
     assert!(begun.elapsed() >= timeout, "{:?}", begun.elapsed());
-    let member = MEMBER_A;
-    let partition = 1;
     let late = client.store_offset_as(MEMBER_A, 1, 0, Ack::Durable).wait();
-    assert_offset_request_refused(late, GroupError::NotOwner { member, partition });
-    assert_eq!(poll_and_return_offsets(&client, MEMBER_B, 1).expect("it is B's"), [0]);
+    assert_offset_request_refused(late, GroupError::NotOwner { member: MEMBER_A, partition: 1 });
+    assert_eq!(poll_offsets(&client, MEMBER_B, 1).expect("it is B's"), [0]);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -352,10 +330,8 @@ fn a_long_poll_is_refused_after_its_partition_is_reassigned() {
     // A has lost the partition, but its auto-committing poll has already advanced the group's
     // offset. That poll must still return its messages, because no other member will get them.
     assert_eq!(offsets(&stores.wait().expect("it is stored")), [0]);
-    let member = MEMBER_A;
-    let partition = 1;
-    assert_poll_refused(waits.wait(), GroupError::NotOwner { member, partition });
-    assert_eq!(poll_and_return_offsets(&client, c, 1).expect("it is C's"), [0; 0]);
+    assert_poll_refused(waits.wait(), GroupError::NotOwner { member: MEMBER_A, partition: 1 });
+    assert_eq!(poll_offsets(&client, c, 1).expect("it is C's"), [0; 0]);
 
     // A dropped poll no longer delays the reassignment.
     let dropped = client.poll_as(c, 1, long);
@@ -369,8 +345,7 @@ fn a_long_poll_is_refused_after_its_partition_is_reassigned() {
 #[test]
 fn a_restart_clears_group_members_but_keeps_stored_offsets() {
     let dir = fresh_dir("groups_reopen");
-    let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
-    let (engine, client) = open_with_topic(&dir, 2, config);
+    let (engine, client) = open_with_topic(&dir, 2, default_partitions(2));
     client.catalog().create_group(0, 0, "readers").wait().expect("it is new");
     (0..2).for_each(|partition| append(&client, partition, 10));
     for member in [MEMBER_A, MEMBER_B] {
@@ -383,17 +358,14 @@ fn a_restart_clears_group_members_but_keeps_stored_offsets() {
     let groups = client.groups();
     let details = groups.details(GROUP).expect("the group is there");
     assert_eq!((details.generation, details.partitions, details.members), (0, 2, vec![]));
-    assert_poll_refused(
-        poll_and_return_offsets(&client, MEMBER_A, 0),
-        GroupError::NotMember(MEMBER_A),
-    );
+    assert_poll_refused(poll_offsets(&client, MEMBER_A, 0), GroupError::NotMember(MEMBER_A));
     assert_eq!(groups.of(MEMBER_A.client), []);
     assert_eq!(
         groups.join(MEMBER_B).expect("there is room").partitions,
         [0, 1],
         "no assignment survives the restart"
     );
-    assert_eq!(poll_and_return_offsets(&client, MEMBER_B, 0).expect("it is B's"), [0; 0]);
+    assert_eq!(poll_offsets(&client, MEMBER_B, 0).expect("it is B's"), [0; 0]);
     // B polls messages of partition 1 that are already committed. Only uncommitted messages delay a
     // reassignment, so A gets the partition as soon as it joins.
     append(&client, 1, 1);
@@ -410,35 +382,28 @@ fn a_restart_clears_group_members_but_keeps_stored_offsets() {
 #[test]
 fn assignments_follow_added_and_removed_partitions_and_survive_a_purge() {
     let (engine, client) = open_with_group("groups_partitions", 2, 2);
+    let shares =
+        || (assigned_partitions(&client, MEMBER_A), assigned_partitions(&client, MEMBER_B));
     let groups = client.groups();
     let catalog = client.catalog();
     for member in [MEMBER_A, MEMBER_B] {
         groups.join(member).expect("there is room");
     }
-    assert_eq!(
-        (assigned_partitions(&client, MEMBER_A), assigned_partitions(&client, MEMBER_B)),
-        (vec![0], vec![1])
-    );
+    assert_eq!(shares(), (vec![0], vec![1]));
     catalog.add_partitions(0, 0, 3).wait().expect("there is room");
-    assert_eq!(
-        (assigned_partitions(&client, MEMBER_A), assigned_partitions(&client, MEMBER_B)),
-        (vec![0, 2, 4], vec![1, 3])
-    );
+    assert_eq!(shares(), (vec![0, 2, 4], vec![1, 3]));
     append(&client, 4, 2);
-    assert_eq!(poll_and_return_offsets(&client, MEMBER_A, 4).expect("it is A's"), [0, 1]);
+    assert_eq!(poll_offsets(&client, MEMBER_A, 4).expect("it is A's"), [0, 1]);
     let generation = groups.sync(MEMBER_A).expect("it is a member").generation;
 
     catalog.purge_topic(0, 0).wait().expect("it is there");
     assert_eq!(groups.sync(MEMBER_A).expect("members stay").generation, generation);
-    assert_eq!(poll_and_return_offsets(&client, MEMBER_A, 4).expect("it is A's"), [0; 0]);
+    assert_eq!(poll_offsets(&client, MEMBER_A, 4).expect("it is A's"), [0; 0]);
     append(&client, 4, 1);
-    assert_eq!(poll_and_return_offsets(&client, MEMBER_A, 4).expect("it is A's"), [0]);
+    assert_eq!(poll_offsets(&client, MEMBER_A, 4).expect("it is A's"), [0]);
 
     catalog.remove_partitions(0, 0, 4).wait().expect("they are there");
-    assert_eq!(
-        (assigned_partitions(&client, MEMBER_A), assigned_partitions(&client, MEMBER_B)),
-        (vec![0], vec![])
-    );
+    assert_eq!(shares(), (vec![0], vec![]));
     assert_eq!(groups.sync(MEMBER_A).expect("it is a member").generation, generation + 1);
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -475,7 +440,7 @@ fn a_deleted_group_is_gone_with_its_members_and_offsets() {
     // Topic ids are reused, and group ids restart at 0 in the new topic.
     catalog.delete_topic(0, 0).wait().expect("it is there");
     assert_eq!(groups.of(MEMBER_A.client), []);
-    crate::support::create_topic(&client, TopicConfig::default());
+    create_topic(&client, TopicConfig::default());
     catalog.create_group(0, 0, "readers").wait().expect("it is new");
     assert_eq!(groups.sync(MEMBER_A), Err(GroupError::NotMember(MEMBER_A)));
     assert_eq!(groups.details(GROUP).expect("it is there").members, []);
@@ -491,20 +456,12 @@ fn group_membership_is_also_checked_for_code_on_a_shard() {
         let mut polled_lengths = Vec::new();
         let mine = groups.join(MEMBER_A).expect("there is room").partitions;
         for partition in mine {
-            let records = shard
-                .poll_as(&groups, MEMBER_A, partition, poll_from_group_offset())
-                .await
-                .expect("it is A's");
+            let poll = || shard.poll_as(&groups, MEMBER_A, partition, poll_from_group_offset());
+            let records = poll().await.expect("it is A's");
             let last = records.next_offset() - 1;
             let stored = shard.store_offset_as(&groups, MEMBER_A, partition, last, Ack::Durable);
             stored.await.expect("it is A's");
-            polled_lengths.push(
-                shard
-                    .poll_as(&groups, MEMBER_A, partition, poll_from_group_offset())
-                    .await
-                    .expect("A's")
-                    .len(),
-            );
+            polled_lengths.push(poll().await.expect("it is A's").len());
         }
         let deleted = shard.delete_offset_as(&groups, MEMBER_A, 0, Ack::Durable);
         deleted.await.expect("it is A's");
@@ -512,15 +469,7 @@ fn group_membership_is_also_checked_for_code_on_a_shard() {
         assert_poll_refused(refused, GroupError::NotMember(MEMBER_B));
         polled_lengths
     });
-    let (done, result) = mpsc::channel();
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            let runtime = tokio::runtime::Builder::new_current_thread().build();
-            done.send(runtime.expect("it starts").block_on(polled_lengths))
-                .expect("it is waited for");
-        });
-    });
-    let polled_lengths = result.recv().expect("it is sent").expect("it ran");
+    let polled_lengths = futures_lite::future::block_on(polled_lengths).expect("it ran");
     assert_eq!(polled_lengths, [0, 0]);
     assert_eq!(client.offset(PARTITION, GROUP.consumer()).wait().expect("it is known"), None);
     engine.close_blocking().expect("nothing is wrong");

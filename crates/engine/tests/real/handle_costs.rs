@@ -9,8 +9,8 @@ use corelog::{Ack, Engine, Limits, Poll, Topic};
 use corelog_testkit::wait::until;
 use futures_lite::future::{block_on, poll_once};
 
-use crate::handles::{create_carts, open_orders};
-use crate::support::{block_shard, builder, fresh_dir, small_limits};
+use crate::handles::{create_carts, open_orders, open_orders_with};
+use crate::support::*;
 
 fn counts(engine: &Engine) -> Counts {
     engine.stats().wait().unwrap().shards[0].counts
@@ -180,8 +180,7 @@ fn an_oversized_append_stops_its_iterator_at_the_limit() {
 
 #[test]
 fn held_requests_beyond_a_limit_are_sent_without_being_awaited() {
-    let engine = builder(&fresh_dir("held_requests"), 1).open().unwrap();
-    let orders = engine.topic("shop", "orders").unwrap();
+    let (engine, orders) = open_orders_with(builder(&fresh_dir("held_requests"), 1));
     orders.append("one").wait().unwrap();
     let size = orders.size().wait().unwrap();
     let blocked = block_shard(&engine, 0);

@@ -9,21 +9,21 @@ use corelog::{Ack, Engine, Limits, Message, Poll, TopicConfig};
 use corelog_testkit::wait::until;
 use futures_lite::future::block_on;
 
-use crate::handles::{append_numbers, offsets, open_orders};
-use crate::support::{block_shard, builder, fresh_dir, small_limits};
+use crate::handles::{append_numbers, offsets, open_orders, open_orders_with};
+use crate::support::*;
 
 fn tiny_limits() -> Limits {
     Limits { client_requests_in_flight: 4, mailbox_requests: 3, ..small_limits() }
 }
 
-fn open_with_tiny_limits(name: &str) -> Engine {
-    builder(&fresh_dir(name), 1).limits(tiny_limits()).open().unwrap()
+fn open_with_tiny_limits(name: &str) -> (Engine, corelog::Topic) {
+    open_orders_with(builder(&fresh_dir(name), 1).limits(tiny_limits()))
 }
 
 #[test]
 fn requests_beyond_a_limit_wait_in_call_order_whichever_is_awaited_first() {
-    let engine = open_with_tiny_limits("handle_order");
-    let orders = engine.topic("shop", "orders").unwrap().with_ack(Ack::Appended);
+    let (engine, orders) = open_with_tiny_limits("handle_order");
+    let orders = orders.with_ack(Ack::Appended);
     let blocked = block_shard(&engine, 0);
     let mut appends = Vec::from_iter((0..200).map(|_| orders.append("early")));
     let trim = orders.trim(150);
@@ -40,8 +40,7 @@ fn requests_beyond_a_limit_wait_in_call_order_whichever_is_awaited_first() {
 
 #[test]
 fn a_reader_that_is_created_at_a_limit_starts_where_the_log_ended_then() {
-    let engine = open_with_tiny_limits("handle_reader_start");
-    let orders = engine.topic("shop", "orders").unwrap();
+    let (engine, orders) = open_with_tiny_limits("handle_reader_start");
     let blocked = block_shard(&engine, 0);
     let readers = Vec::from_iter((0..20).map(|_| orders.read_last(0).follow_for(Duration::ZERO)));
     let appended = orders.append("next");
@@ -70,8 +69,8 @@ fn requests_beyond_a_limit_complete_although_their_results_and_the_engine_are_dr
 #[test]
 fn a_reader_with_a_timeout_returns_even_if_its_long_polls_are_refused() {
     let limits = Limits { polls_in_flight: 1, ..small_limits() };
-    let engine = builder(&fresh_dir("handle_busy_follow"), 1).limits(limits).open().unwrap();
-    let orders = engine.topic("shop", "orders").unwrap();
+    let (engine, orders) =
+        open_orders_with(builder(&fresh_dir("handle_busy_follow"), 1).limits(limits));
     let _waiting =
         engine.client().poll(orders.id().unwrap(), Poll::first().max_wait(Duration::MAX));
     assert!(orders.read(..).follow_for(Duration::from_millis(5)).next().is_none());
@@ -111,7 +110,7 @@ fn ten_thousand_idle_tails_leave_the_limits_of_their_client_unused() {
     }
     assert_eq!(client.in_flight(), (0, 0));
     client.append_messages(busy, [Message::new(b"through")], Ack::Written).wait().unwrap();
-    assert_eq!(client.poll(busy, Poll::first()).wait().unwrap().messages(), 1);
+    assert_eq!(polled(&client, busy, Poll::first()).messages(), 1);
     idle.append("wake").wait().unwrap();
     assert!(tails.iter_mut().all(|tail| block_on(tail.next()).unwrap().is_ok()));
     until("no poll is left", waiting, |polls| *polls == 0);
@@ -119,8 +118,7 @@ fn ten_thousand_idle_tails_leave_the_limits_of_their_client_unused() {
 
 #[test]
 fn a_long_poll_from_the_end_delivers_the_next_append() {
-    let engine = builder(&fresh_dir("long_poll_last"), 1).open().unwrap();
-    let orders = engine.topic("shop", "orders").unwrap();
+    let (engine, orders) = open_orders_with(builder(&fresh_dir("long_poll_last"), 1));
     let client = engine.client();
     append_numbers(&orders, 3);
     let poll = || client.poll(orders.id().unwrap(), Poll::last(0).max_wait(Duration::from_secs(3)));

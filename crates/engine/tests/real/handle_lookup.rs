@@ -4,7 +4,7 @@ use corelog::error::{AppendError, ChangeError, TopicError};
 use corelog::{Engine, Pending, TopicConfig};
 
 use crate::handles::{append_numbers, offsets, open_orders};
-use crate::support::{block_shard, builder, fresh_dir};
+use crate::support::*;
 
 fn names(engine: &Engine) -> Vec<String> {
     let topics = engine.topics().wait().unwrap();
@@ -78,7 +78,7 @@ fn a_conditional_append_is_stored_once_and_a_conflict_does_not_fail_the_next() {
     drop(orders.append_at(0, ["unnoticed"]));
     assert!(orders.flush().wait().unwrap_err().to_string().contains("ends at offset 4"));
 
-    let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
+    let config = default_partitions(2);
     let carts = engine.create_topic("shop", "carts", config).wait().unwrap();
     engine.client().catalog().purge_stream("shop").wait().unwrap();
     for stale in [orders, carts.partition(1).unwrap()] {
@@ -92,7 +92,7 @@ fn a_conditional_append_is_stored_once_and_a_conflict_does_not_fail_the_next() {
 fn every_error_names_its_stream_and_topic_once() {
     let (engine, orders) = open_orders("error_names");
     let worker = orders.consumer("worker").wait().unwrap();
-    let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
+    let config = default_partitions(2);
     let carts = engine.create_topic("shop", "carts", config.clone()).wait().unwrap();
     let error = carts.partition(1).unwrap().trim(1).wait().unwrap_err().to_string();
     assert!(error.starts_with("topic \"shop/carts\", partition 1: "), "{error}");

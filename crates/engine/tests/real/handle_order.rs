@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use corelog::{Ack, Topic, TopicConfig};
 
-use crate::handles::{append_numbers, offsets, open_orders};
-use crate::support::{builder, fresh_dir};
+use crate::handles::{append_numbers, offsets, open_orders, open_orders_with};
+use crate::support::*;
 
 fn append_nothing(topic: &Topic) -> corelog::Pending<std::ops::Range<u64>> {
     topic.append_all(Vec::<&str>::new())
@@ -186,16 +186,11 @@ fn topic_with_raises_a_limit_and_refuses_any_other_difference() {
 #[test]
 fn a_reader_passes_a_loss_once_it_is_accepted() {
     let dir = fresh_dir("order_accepted_loss");
-    let open = || {
-        let engine = builder(&dir, 1).open().unwrap();
-        let orders = engine.topic("shop", "orders").unwrap();
-        (engine, orders)
-    };
+    let open = || open_orders_with(builder(&dir, 1));
     let (engine, orders) = open();
     ["first", "second", "third"].iter().for_each(|it| _ = orders.append(*it).wait().unwrap());
     engine.close_blocking().unwrap();
-    let log =
-        crate::support::partition_dir(&dir, orders.id().unwrap()).join(format!("{:020}.log", 0));
+    let log = segment_path(&dir, orders.id().unwrap(), 0);
     let mut bytes = std::fs::read(&log).unwrap();
     let at = bytes.windows(6).position(|it| it == b"second").unwrap();
     bytes[at] ^= 1;

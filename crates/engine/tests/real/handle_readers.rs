@@ -1,8 +1,7 @@
 //! Handles: single messages, backward readers, readers of all partitions, and readers at a truncation.
 
-use std::os::unix::fs::FileExt;
+use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
-use std::{fs, thread};
 
 use corelog::error::{TailError, TopicError};
 use corelog::{Ack, Engine, Reader, Record, Topic, TopicConfig};
@@ -10,8 +9,8 @@ use corelog_testkit::wait::until;
 use futures_lite::StreamExt;
 use futures_lite::future::{block_on, poll_once};
 
-use crate::handles::{append_numbers, create_carts, offsets, open_orders};
-use crate::support::{builder, file_names, fresh_dir, partition_dir};
+use crate::handles::{append_numbers, create_carts, offsets, open_orders, open_orders_with};
+use crate::support::*;
 
 fn create_three_carts(engine: &Engine) -> (Topic, [Topic; 3]) {
     let carts = create_carts(engine, 3);
@@ -101,12 +100,9 @@ fn a_reversed_reader_reports_a_trim_or_damage_after_the_messages_that_follow_it(
     );
 
     drop(engine);
-    let partition = partition_dir(&dir, orders.id().unwrap());
-    let first = partition.join(&file_names(&partition, ".log")[0]);
     // This is in the batch of the offsets 10 to 19.
-    fs::File::options().write(true).open(first).unwrap().write_all_at(b"rot", 150_000).unwrap();
-    let engine = builder(&dir, 1).open().unwrap();
-    let orders = engine.topic("shop", "orders").unwrap();
+    overwrite(&segment_path(&dir, orders.id().unwrap(), 0), 150_000, b"rot");
+    let (_engine, orders) = open_orders_with(builder(&dir, 1));
     let (read, error) = read_until_error(orders.read(..).rev());
     assert_eq!(read, Vec::from_iter((20..120).rev()));
     assert!(matches!(error.downcast_ref(), Some(TailError::Poll(_))), "{error}");

@@ -2,9 +2,9 @@
 
 use std::fs::{self, File};
 
-use corelog::{Engine, Pending, TopicConfig};
+use corelog::{Engine, Pending};
 
-use crate::support::{builder, fresh_dir, rerun_test_in_child_process};
+use crate::support::*;
 
 #[test]
 fn a_topic_whose_creation_failed_works_when_it_is_requested_again() {
@@ -14,7 +14,7 @@ fn a_topic_whose_creation_failed_works_when_it_is_requested_again() {
     engine.topic("shop", "orders").unwrap_err();
     engine.topic("shop", "orders").unwrap_err();
     let id = engine.client().catalog().partition("shop", "orders", 0).unwrap();
-    let batch = crate::support::tagged_batch(1, 1, 10);
+    let batch = tagged_batch(1, 1, 10);
     let refused = engine.client().append(id, batch, corelog::Ack::Durable).wait().unwrap_err();
     assert!(!corelog::Error::from(refused).may_be_stored());
 
@@ -25,13 +25,11 @@ fn a_topic_whose_creation_failed_works_when_it_is_requested_again() {
 
 #[test]
 fn commits_and_trims_on_many_partitions_stay_within_the_descriptor_limit() {
-    let name =
-        "handle_recovery::commits_and_trims_on_many_partitions_stay_within_the_descriptor_limit";
-    let Some(dir) = rerun_test_in_child_process(name, &["prlimit", "--nofile=256:256"]) else {
+    let Some(dir) = rerun_in_child(&["prlimit", "--nofile=256:256"]) else {
         return;
     };
     let engine = Engine::open(dir).unwrap();
-    let config = TopicConfig { partitions: 250, ..TopicConfig::default() };
+    let config = default_partitions(250);
     let topic = engine.topic_with("shop", "jobs", config).wait().unwrap();
     let partitions: Vec<_> = (0..250).map(|number| topic.partition(number).unwrap()).collect();
     let workers: Vec<_> =

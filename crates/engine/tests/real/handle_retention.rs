@@ -6,8 +6,8 @@ use corelog::internal::TopicUpdate;
 use corelog::{Ack, Engine, Topic, TopicConfig};
 use corelog_testkit::wait::until;
 
-use crate::handles::{append_numbers, open_orders};
-use crate::support::{builder, fresh_dir};
+use crate::handles::{append_numbers, open_orders, open_orders_with};
+use crate::support::*;
 
 const MIB: u64 = 1 << 20;
 
@@ -29,16 +29,14 @@ fn wait_for_size_near(topic: &Topic, limit: u64) {
 #[test]
 fn a_size_limit_resizes_the_segments_of_an_open_topic_and_survives_a_restart() {
     let dir = fresh_dir("handle_size_limit");
-    let engine = builder(&dir, 1).open().unwrap();
-    let orders = engine.topic("shop", "orders").unwrap();
+    let (engine, orders) = open_orders_with(builder(&dir, 1));
     append_mib(&orders, 3);
     orders.set_max_bytes(10 * MIB).wait().unwrap();
     append_mib(&orders, 20);
     wait_for_size_near(&orders, 10 * MIB);
     drop(engine);
 
-    let engine = builder(&dir, 1).open().unwrap();
-    let orders = engine.topic("shop", "orders").unwrap();
+    let (engine, orders) = open_orders_with(builder(&dir, 1));
     append_mib(&orders, 10);
     wait_for_size_near(&orders, 10 * MIB);
     for (limit, bytes) in [(Some(MIB), MIB), (Some(800 * MIB), 100 * MIB), (None, 1024 * MIB)] {
@@ -82,8 +80,7 @@ fn a_size_limit_selects_the_segment_size_unless_that_is_given() {
 
 #[test]
 fn an_idle_consumer_holds_retention_until_it_is_deleted() {
-    let engine = builder(&fresh_dir("handle_age_limit"), 1).open().unwrap();
-    let orders = engine.topic("shop", "orders").unwrap();
+    let (engine, orders) = open_orders_with(builder(&fresh_dir("handle_age_limit"), 1));
     append_numbers(&orders, 10);
     let idle = orders.consumer("idle").wait().unwrap();
     idle.commit(0).wait().unwrap();

@@ -10,7 +10,7 @@ use corelog::internal::storage::{AppendError as Refusal, LogError};
 use corelog::{Engine, EngineBuilder, Pending, Topic};
 
 use crate::journal_support::{copy_as_crash_image, journaled_builder};
-use crate::support::{PARTITION, builder, fresh_dir, partition_dir, small_segments_config};
+use crate::support::*;
 
 fn open(builder: EngineBuilder) -> (Engine, Topic) {
     let engine = builder.open().unwrap();

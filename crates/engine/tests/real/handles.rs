@@ -10,16 +10,20 @@ use corelog::{
 use corelog_testkit::wait::until;
 use futures_lite::future::{block_on, poll_once};
 
-use crate::support::{builder, fresh_dir, partition_dir};
+use crate::support::*;
 
 pub(crate) fn open_orders(name: &str) -> (Engine, Topic) {
-    let engine = builder(&fresh_dir(name), 2).open().unwrap();
+    open_orders_with(builder(&fresh_dir(name), 2))
+}
+
+pub(crate) fn open_orders_with(builder: corelog::EngineBuilder) -> (Engine, Topic) {
+    let engine = builder.open().unwrap();
     let orders = engine.topic("shop", "orders").unwrap();
     (engine, orders)
 }
 
 pub(crate) fn create_carts(engine: &Engine, partitions: u32) -> Topic {
-    let config = TopicConfig { partitions, ..TopicConfig::default() };
+    let config = default_partitions(partitions);
     engine.topic_with("shop", "carts", config).wait().unwrap()
 }
 
@@ -43,8 +47,8 @@ fn appends_are_durable_unless_the_handle_has_another_level() {
     let _ = [assert_shareable::<Topic>, assert_shareable::<Consumer>];
     let _ = [assert_send::<Pending<u64>>, assert_send::<Reader>, assert_send::<ReaderStream>];
 
-    let engine = builder(&fresh_dir("handle_appends"), 1).sync_interval(None).open().unwrap();
-    let orders = engine.topic("shop", "orders").unwrap();
+    let (engine, orders) =
+        open_orders_with(builder(&fresh_dir("handle_appends"), 1).sync_interval(None));
     let client = engine.client();
     let durable = || client.watermarks(orders.id().unwrap()).wait().unwrap().durable();
     assert_eq!(orders.append(b"a").wait().unwrap(), 0);
@@ -206,7 +210,7 @@ fn a_topic_with_several_partitions_needs_a_selection() {
         assert!(error.unwrap().to_string().contains("has 3 partitions; select one"));
     }
     assert!(carts.partition(3).unwrap_err().to_string().contains("no partition 3"));
-    let empty = TopicConfig { partitions: 0, ..TopicConfig::default() };
+    let empty = default_partitions(0);
     let error = engine.topic_with("shop", "empty", empty).wait().unwrap().append("x").wait();
     assert!(error.unwrap_err().to_string().contains("no partition 0: it has 0"));
     for key in ["anna", "ben", "cy", "di", "ed"] {

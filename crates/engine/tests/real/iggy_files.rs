@@ -5,10 +5,7 @@ use std::path::Path;
 
 use corelog::{Ack, Poll};
 
-use crate::support::{
-    PARTITION, file_names, fresh_dir, open_and_adopt_segments, partition_dir, poll_to_end,
-    reopen_and_assert_clean_shutdown, tagged_batch,
-};
+use crate::support::*;
 
 /// A partition directory that the Iggy server wrote: 1,548 messages in 20 batches.
 const IGGY_PARTITION_DIR: &str = "../format/tests/vectors/iggy-0.11/partition-0";
@@ -19,10 +16,7 @@ fn a_segment_written_by_iggy_is_served_unchanged_and_accepts_appends() {
     let dir = fresh_dir("adopted");
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(IGGY_PARTITION_DIR);
     let target = partition_dir(&dir, PARTITION);
-    fs::create_dir_all(&target).expect("the target is writable");
-    for name in file_names(&source, "") {
-        fs::copy(source.join(&name), target.join(&name)).expect("it can be copied");
-    }
+    copy_dir(&source, &target);
     let written = fs::read(source.join(LOG_FILE)).expect("the vector is there");
 
     let (engine, client) = open_and_adopt_segments(&dir);
@@ -33,7 +27,7 @@ fn a_segment_written_by_iggy_is_served_unchanged_and_accepts_appends() {
         written,
         "as the server wrote it"
     );
-    let last = client.poll(PARTITION, Poll::last(1)).wait().expect("nothing is damaged");
+    let last = polled(&client, PARTITION, Poll::last(1));
     assert_eq!((last.first_offset(), last.next_offset()), (Some(1_547), 1_548));
     let before = last.batches().next().expect("one").expect("a header").header().base_timestamp;
 
@@ -44,7 +38,7 @@ fn a_segment_written_by_iggy_is_served_unchanged_and_accepts_appends() {
     engine.close_blocking().expect("nothing is wrong");
 
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 2);
-    let stored = poll_to_end(&client, PARTITION, 0, 1 << 20).concat();
+    let stored = read_all(&client, PARTITION).concat();
     assert_eq!(stored[..written.len()], written, "still as the server wrote it");
     engine.close_blocking().expect("nothing is wrong");
     assert_eq!(

@@ -35,7 +35,7 @@ fn journal_files(dir: &Path) -> Vec<String> {
 fn assert_readable_without_journal(dir: &Path, acked_batches: &AckedBatches) {
     assert_eq!((catalog_format_version(dir), dir.join("journal").exists()), (3, false));
     for (id, sent) in &acked_batches.0 {
-        let segment = partition_dir(dir, *id).join(format!("{:020}.log", 0));
+        let segment = segment_path(dir, *id, 0);
         let bytes: usize = sent.iter().map(|sent| sent.bytes.len()).sum();
         assert_eq!(fs::metadata(segment).unwrap().len(), bytes as u64, "{id}");
     }
@@ -197,7 +197,7 @@ fn assert_read_only(client: &Client, ids: &[PartitionId]) {
         let text = error.to_string();
         let journal = format!("{}.journal", id.owner(2));
         assert!(text.contains(&journal) && text.contains("corelog-broker losses"), "{text}");
-        assert!(poll_to_end(client, *id, 0, 1 << 20).is_empty());
+        assert!(read_all(client, *id).is_empty());
     }
 }
 
@@ -381,10 +381,7 @@ fn a_damaged_journal_batch_is_reported_as_corrupt_and_the_journal_is_quarantined
     };
     assert_eq!(resume_offset, Some(2));
     assert_same_batches(victim, &sent[2..], &poll_to_end(&client, victim, 2, 1 << 20));
-    assert_eq!(
-        client.append(victim, tagged_batch(0, 1, 1), Ack::Durable).wait().unwrap().base_offset,
-        3
-    );
+    assert_eq!(append_one(&client, victim, 0, 1, Ack::Durable).base_offset, 3);
     ledger.assert_stored(&client);
     let quarantine = dir.join("journal/quarantine");
     let [kept] = &file_names(&quarantine, "")[..] else { panic!("one journal is damaged") };
@@ -530,13 +527,9 @@ fn invalid_journal_settings_are_refused_before_anything_is_created() {
 
 #[test]
 fn no_thread_or_descriptor_outlives_the_engine() {
-    let name = "journal::no_thread_or_descriptor_outlives_the_engine";
-    let Some(dir) = rerun_test_in_child_process(name, &["env"]) else { return };
+    let Some(dir) = rerun_in_child(&[]) else { return };
     let entries = |path| fs::read_dir(path).unwrap().flatten().map(|entry| entry.path());
-    let files = || {
-        let targets = entries("/proc/self/fd").filter_map(|number| fs::read_link(number).ok());
-        targets.filter(|target| target.starts_with(&dir)).count()
-    };
+    let files = || open_files_of("self").filter(|target| target.starts_with(&dir)).count();
     let threads = |of_shards: bool| {
         let is_meant = |name: &String| {
             let kind = name.strip_prefix("corelog-");

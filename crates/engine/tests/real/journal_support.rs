@@ -6,12 +6,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use corelog::internal::JournalStats;
-use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, TopicConfig};
+use corelog::{Ack, Bytes, Client, Engine, EngineBuilder, PartitionId};
 use redb::{ReadableDatabase, TableDefinition};
 
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, create_topic, poll_to_end, tagged_batch,
-};
+use crate::support::*;
 
 pub(crate) const JOURNAL_BYTES: usize = 512 << 10;
 
@@ -20,34 +18,21 @@ pub(crate) fn journaled_builder(dir: &Path, shards: usize) -> EngineBuilder {
     builder(dir, shards).journal(true).journal_bytes(JOURNAL_BYTES).journal_above(0)
 }
 
-pub(crate) fn open_engine(builder: EngineBuilder) -> (Engine, Client) {
-    let engine = builder.open().unwrap();
-    let client = engine.client();
-    (engine, client)
-}
-
 /// Opens the engine, and creates a topic with the given number of partitions.
 pub(crate) fn open_with_partitions(builder: EngineBuilder, partitions: u32) -> (Engine, Client) {
-    let (engine, client) = open_engine(builder);
-    create_topic(&client, TopicConfig { partitions, ..TopicConfig::default() });
-    (engine, client)
-}
-
-/// Returns the id of the given partition of the first topic.
-pub(crate) fn nth_partition(partition: u32) -> PartitionId {
-    PartitionId { partition, ..PARTITION }
+    open_and_create_topic(builder, default_partitions(partitions))
 }
 
 pub(crate) fn first_partitions(count: u32) -> Vec<PartitionId> {
     (0..count).map(nth_partition).collect()
 }
 
-/// The batches that were acknowledged as durable.
+/// The acknowledged batches of each partition.
 #[derive(Default, Clone)]
 pub(crate) struct AckedBatches(pub(crate) BTreeMap<PartitionId, Vec<SentBatch>>);
 
 impl AckedBatches {
-    /// Appends `rounds` batches of one message to each of `ids`.
+    /// Appends `rounds` durable batches of one message to each of `ids`.
     pub(crate) fn append_and_record(
         &mut self,
         client: &Client,
@@ -56,23 +41,33 @@ impl AckedBatches {
         len: usize,
     ) {
         for _ in 0..rounds {
-            let send = |id: &PartitionId| {
-                let bytes = tagged_batch(fastrand::u32(..).into(), 1, len);
-                (*id, client.append(*id, bytes.clone(), Ack::Durable), bytes)
-            };
-            for (id, call, bytes) in ids.iter().map(send).collect::<Vec<_>>() {
-                let appended = call.wait().unwrap();
-                let sent = self.0.entry(id).or_default();
-                assert_eq!(appended.base_offset, sent.len() as u64, "{id}");
-                sent.push(SentBatch { bytes, acknowledgement: appended });
-            }
+            let batch = |id: &PartitionId| (*id, tagged_batch(fastrand::u32(..).into(), 1, len));
+            self.append_at_once(client, ids.iter().map(batch), Ack::Durable);
+        }
+    }
+
+    /// Starts all appends before it waits for one, and asserts that each continues its log.
+    pub(crate) fn append_at_once(
+        &mut self,
+        client: &Client,
+        batches: impl IntoIterator<Item = (PartitionId, Bytes)>,
+        ack: Ack,
+    ) {
+        let send = |(id, bytes): (_, Bytes)| (id, client.append(id, bytes.clone(), ack), bytes);
+        for (id, call, bytes) in Vec::from_iter(batches.into_iter().map(send)) {
+            let acknowledgement = call.wait().unwrap();
+            let sent = self.0.entry(id).or_default();
+            let last = sent.last().map(|sent| sent.acknowledgement);
+            let end = last.map_or(0, |last| last.base_offset + u64::from(last.message_count));
+            assert_eq!(acknowledgement.base_offset, end, "{id}");
+            sent.push(SentBatch { bytes, acknowledgement });
         }
     }
 
     /// Asserts that each partition holds exactly the acknowledged batches.
     pub(crate) fn assert_stored(&self, client: &Client) {
         for (id, sent) in &self.0 {
-            assert_same_batches(*id, sent, &poll_to_end(client, *id, 0, 1 << 20));
+            assert_stored(client, *id, sent);
         }
     }
 }

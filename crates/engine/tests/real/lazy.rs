@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use corelog::consumers::ConsumerKey;
 use corelog::error::{AppendError, PollError};
-use corelog::internal::format::Identifier;
 use corelog::internal::{OffsetError, Scope, rebuild_catalog};
 use corelog::{Ack, Client, Poll, TopicConfig};
 use corelog_testkit::wait::until;
 
-use crate::callers::block_on;
 use crate::journal_support::*;
 use crate::support::*;
+use futures_lite::future::block_on;
 
 /// Returns the numbers of the first topic's partitions that have a directory.
 fn partitions_with_directories(dir: &Path) -> Vec<u32> {
@@ -69,14 +68,13 @@ fn unused_partitions_have_statistics_but_no_directory() {
 
 #[test]
 fn an_unused_partition_handles_any_first_request_like_an_empty_partition() {
-    let me = ConsumerKey::consumer(Identifier::Numeric(1));
+    let me = ConsumerKey::numbered(1);
     let results = |is_on: bool| {
         let dir = fresh_dir(&format!("lazy_first_{is_on}"));
         let (_engine, client) = open_with_partitions(journaled_builder(&dir, 2).journal(is_on), 10);
-        let appended =
-            client.append(nth_partition(0), tagged_batch(0, 1, 1), Ack::Durable).wait().unwrap();
+        let appended = append_one(&client, nth_partition(0), 0, 1, Ack::Durable);
         assert_eq!(appended.base_offset, 0);
-        assert!(client.poll(nth_partition(1), Poll::first()).wait().unwrap().is_empty());
+        assert!(polled(&client, nth_partition(1), Poll::first()).is_empty());
         assert_eq!(client.offset(nth_partition(2), me).wait().unwrap(), None);
         assert_eq!(client.watermarks(nth_partition(3)).wait().unwrap().appended(), 0);
         client.flush(nth_partition(4), Ack::Durable).wait().unwrap();
@@ -111,7 +109,7 @@ fn requests_keep_their_order_while_the_partition_directory_is_being_created() {
     assert_eq!(client.watermarks(PARTITION).wait().unwrap().durable(), 100);
     assert_eq!(waiting.wait().unwrap().first_offset(), Some(0));
     assert!(sent.iter().map(|sent| sent.acknowledgement.base_offset).eq(0..100));
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+    assert_stored(&client, PARTITION, &sent);
 }
 
 #[test]
@@ -324,12 +322,12 @@ fn open_lazily_may_be_followed_at_once_by_a_close_a_backup_or_a_purge() {
 #[test]
 fn with_lazy_opening_consumer_offsets_into_journaled_batches_survive_a_restart() {
     let (dir, _) = crash_image_with_batches("lazily_offsets", true);
-    let me = ConsumerKey::consumer(Identifier::Numeric(1));
+    let me = ConsumerKey::numbered(1);
     for stored in [None, Some(1)] {
         let (_engine, client) = open_engine(journaled_builder(&dir, 2).open_lazily(true));
         client.store_offset(nth_partition(0), me, 1, Ack::Durable).wait().unwrap();
         assert_eq!(client.offset(nth_partition(1), me).wait().unwrap(), stored);
-        let records = client.poll(nth_partition(1), Poll::first().auto_commit(me)).wait().unwrap();
+        let records = polled(&client, nth_partition(1), Poll::first().auto_commit(me));
         assert_eq!(records.messages(), 2);
     }
 }

@@ -1,30 +1,18 @@
 //! Checks that engine restarts and dropped requests leak no descriptors or memory.
 
 use std::fs;
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::task::Poll as Polled;
 use std::time::Duration;
 
 use corelog::consumers::ConsumerKey;
 use corelog::machine::Runtime;
-use corelog::{Ack, Client, Poll, TopicConfig};
+use corelog::{Ack, Client, Poll};
+use futures_lite::future::{block_on, poll_once};
 
-use crate::callers::block_on;
 use crate::chosen;
-use crate::support::{
-    PARTITION, builder, create_topic, open_with_topic, poll_to_end, rerun_test_in_child_process,
-    small_limits, small_segments_config, tagged_batch, wait_until_idle,
-};
+use crate::support::*;
 
 fn open_descriptor_count() -> usize {
     fs::read_dir("/proc/self/fd").expect("proc is mounted").count()
-}
-
-fn resident_kib() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").expect("proc is mounted");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it is told");
-    line.split_whitespace().next().expect("a number").parse().expect("in kB")
 }
 
 /// An application may open and close engines repeatedly. Each time, glommio 0.9 leaks one eventfd
@@ -32,8 +20,7 @@ fn resident_kib() -> u64 {
 /// buffers and state must not leak.
 #[test]
 fn each_restart_leaks_at_most_one_descriptor_per_shard_and_little_memory() {
-    let name = "leaks::each_restart_leaks_at_most_one_descriptor_per_shard_and_little_memory";
-    let Some(dir) = rerun_test_in_child_process(name, &["env"]) else { return };
+    let Some(dir) = rerun_in_child(&[]) else { return };
     const SHARDS: usize = 2;
     const RESTARTS: usize = 100;
     const REGISTERED_BUFFERS_KIB: usize = 4 << 10;
@@ -43,15 +30,11 @@ fn each_restart_leaks_at_most_one_descriptor_per_shard_and_little_memory() {
     let run_engine = |round: u64| {
         let limits =
             corelog::Limits { registered_bytes: REGISTERED_BUFFERS_KIB << 10, ..small_limits() };
-        let engine = builder(&dir, SHARDS).limits(limits).open().expect("it opens");
-        let client = engine.client();
+        let (engine, client) = open_engine(builder(&dir, SHARDS).limits(limits));
         if round == 0 {
-            create_topic(&client, TopicConfig { partitions: 4, ..TopicConfig::default() });
+            create_topic(&client, default_partitions(4));
         }
-        client
-            .append(PARTITION, tagged_batch(round, 1, 1_000), Ack::Durable)
-            .wait()
-            .expect("it fits");
+        append_one(&client, PARTITION, round, 1_000, Ack::Durable);
         match round % 2 {
             0 => engine.close_blocking().expect("nothing is wrong"),
             _ => drop(engine),
@@ -67,14 +50,15 @@ fn each_restart_leaks_at_most_one_descriptor_per_shard_and_little_memory() {
     let of_each = usize::from(chosen::runtime_under_test() == Runtime::Glommio);
     assert!(open <= of_each * SHARDS * RESTARTS + 20, "{open} descriptors");
     let bound = 100 * SHARDS * RESTARTS + MAX_ABANDONED_EXECUTORS * REGISTERED_BUFFERS_KIB;
-    assert!(memory <= bound as u64, "{memory} KiB");
+    assert!(memory <= bound, "{memory} KiB");
 }
 
-fn poll_once_and_drop(mut future: impl Future + Unpin) {
-    block_on(poll_fn(|cx| {
-        let _ = Pin::new(&mut future).poll(cx);
-        Polled::Ready(())
-    }));
+fn resident_kib() -> usize {
+    process_status_kib("VmRSS:")
+}
+
+fn poll_once_and_drop(future: impl Future) {
+    block_on(poll_once(future));
 }
 
 /// Makes a thousand rounds of every kind of call, and drops each future at once or after one poll.
@@ -110,15 +94,9 @@ fn start_and_drop_calls(client: &Client, first_tag: u64) {
 /// does not grow.
 #[test]
 fn thousands_of_dropped_futures_leak_nothing() {
-    let name = "leaks::thousands_of_dropped_futures_leak_nothing";
-    let Some(dir) = rerun_test_in_child_process(name, &["env"]) else { return };
+    let Some(dir) = rerun_in_child(&[]) else { return };
     let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
-    for tag in 0..700 {
-        client
-            .append(PARTITION, tagged_batch(tag, 1, 4_000), Ack::Appended)
-            .wait()
-            .expect("it fits");
-    }
+    append_each(&client, PARTITION, 0..700, 4_000, Ack::Appended);
     let round = |number: u64| {
         start_and_drop_calls(&client, number * 1_000);
         wait_until_idle(&client, 0)
@@ -135,8 +113,7 @@ fn thousands_of_dropped_futures_leak_nothing() {
     let grown = resident_kib().saturating_sub(memory);
     assert!(grown < 16 << 10, "{grown} KiB for 20,000 rounds");
     // A dropped append may be stored, but at most once, and the log has no gaps.
-    let last =
-        client.append(PARTITION, tagged_batch(0, 1, 10), Ack::Durable).wait().expect("it fits");
-    assert_eq!(poll_to_end(&client, PARTITION, 0, 1 << 20).len() as u64, last.base_offset + 1);
+    let last = append_one(&client, PARTITION, 0, 10, Ack::Durable);
+    assert_eq!(read_all(&client, PARTITION).len() as u64, last.base_offset + 1);
     engine.close_blocking().expect("nothing is wrong");
 }

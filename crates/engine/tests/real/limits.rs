@@ -8,25 +8,15 @@ use corelog::error::OpenError;
 use corelog::machine::Runtime;
 use corelog::{Ack, Client, Limits, Poll, TopicConfig};
 
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, create_topic, file_names, fresh_dir,
-    open_with_topic, partition_dir, poll_to_end, rerun_test_in_child_process, small_limits,
-    small_segments_config, tagged_batch,
-};
+use crate::support::*;
 
-/// Returns the sorted paths below `dir` that this process has open.
+/// Returns the paths below `dir` that this process has open.
 fn open_files_below(dir: &Path) -> Vec<PathBuf> {
-    let numbers = fs::read_dir("/proc/self/fd").expect("proc is mounted").flatten();
-    let targets = numbers.filter_map(|number| fs::read_link(number.path()).ok());
-    let mut targets: Vec<_> = targets.filter(|target| target.starts_with(dir)).collect();
-    targets.sort();
-    targets
+    open_files_of("self").filter(|target| target.starts_with(dir)).collect()
 }
 
 fn append_tagged_batch(client: &Client, tag: u64) -> SentBatch {
-    let bytes = tagged_batch(tag, 2, 30_000);
-    let appended = client.append(PARTITION, bytes.clone(), Ack::Durable).wait().expect("it fits");
-    SentBatch { bytes, acknowledgement: appended }
+    send_batch(client, PARTITION, tagged_batch(tag, 2, 30_000), Ack::Durable)
 }
 
 /// Sets the soft descriptor limit of this process.
@@ -41,8 +31,7 @@ fn set_descriptor_limit(to: u64) {
 /// fail with an error. They succeed again once the limit is raised.
 #[test]
 fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
-    let name = "limits::descriptor_exhaustion_causes_errors_but_the_engine_recovers";
-    let Some(dir) = rerun_test_in_child_process(name, &["prlimit", "--nofile=64:1024"]) else {
+    let Some(dir) = rerun_in_child(&["prlimit", "--nofile=64:1024"]) else {
         return;
     };
     let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
@@ -53,14 +42,10 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     );
     // The offsets are far apart, so each needs another file. There are too few descriptors for all
     // of them, so cached files must be closed.
-    let read_far_apart = |client: &Client, sent: &[SentBatch]| {
-        for number in (0..sent.len()).step_by(19) {
-            let at = sent[number].acknowledgement.base_offset;
-            let records = client.poll(PARTITION, Poll::offset(at).max_messages(1)).wait();
-            assert_eq!(records.expect("it is read").first_offset(), Some(at));
-        }
-    };
-    read_far_apart(&client, &sent);
+    for at in sent.iter().step_by(19).map(|sent| sent.acknowledgement.base_offset) {
+        let records = polled(&client, PARTITION, Poll::offset(at).max_messages(1));
+        assert_eq!(records.first_offset(), Some(at));
+    }
     let config = TopicConfig::default;
     for number in 0..70 {
         let created =
@@ -90,12 +75,12 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     drop(taken);
     set_descriptor_limit(1_024);
     sent.extend((3_000..3_040).map(|tag| append_tagged_batch(&client, tag)));
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+    assert_stored(&client, PARTITION, &sent);
     let again = client.catalog().create_topic(0, "again", config()).wait();
     again.expect("there is room again");
     engine.close_blocking().expect("nothing is wrong");
     let engine = builder(&dir, 1).open().expect("it opens again");
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&engine.client(), PARTITION, 0, 1 << 20));
+    assert_stored(&engine.client(), PARTITION, &sent);
     engine.close_blocking().expect("nothing is wrong");
     assert_eq!(open_files_below(&dir), [] as [PathBuf; 0]);
 }
@@ -104,9 +89,7 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
 /// which would close the file of another thread that has reused the number.
 #[test]
 fn every_descriptor_is_closed_once() {
-    let Some(dir) =
-        rerun_test_in_child_process("limits::every_descriptor_is_closed_once", &["env"])
-    else {
+    let Some(dir) = rerun_in_child(&[]) else {
         return;
     };
     let data = dir.join("data");
@@ -135,8 +118,7 @@ fn every_descriptor_is_closed_once() {
         for round in 0..6_u64 {
             let mut limits = small_limits();
             limits.open_files = 2;
-            let engine = builder(&data, 1).limits(limits).open().expect("it opens");
-            let client = engine.client();
+            let (engine, client) = open_engine(builder(&data, 1).limits(limits));
             if round == 0 {
                 create_topic(&client, small_segments_config());
             }
@@ -165,8 +147,7 @@ fn every_descriptor_is_closed_once() {
 /// On glommio, the error names the limit, its value and how to raise it.
 #[test]
 fn a_zero_memlock_limit_fails_glommio_but_not_the_best_available_runtime() {
-    let name = "limits::a_zero_memlock_limit_fails_glommio_but_not_the_best_available_runtime";
-    let Some(dir) = rerun_test_in_child_process(name, &["prlimit", "--memlock=0:0"]) else {
+    let Some(dir) = rerun_in_child(&["prlimit", "--memlock=0:0"]) else {
         return;
     };
     let open = |runtime| builder(&dir, 1).runtime(runtime).open();
@@ -185,8 +166,7 @@ fn a_zero_memlock_limit_fails_glommio_but_not_the_best_available_runtime() {
 /// There are too few descriptors for the shards. The error names the limit and a remedy.
 #[test]
 fn too_few_descriptors_for_the_shards_is_reported_with_the_limit() {
-    let name = "limits::too_few_descriptors_for_the_shards_is_reported_with_the_limit";
-    let Some(dir) = rerun_test_in_child_process(name, &["prlimit", "--nofile=100:100"]) else {
+    let Some(dir) = rerun_in_child(&["prlimit", "--nofile=100:100"]) else {
         return;
     };
     let error = builder(&dir, 60).open().map(drop).expect_err("each needs some");
@@ -197,10 +177,7 @@ fn too_few_descriptors_for_the_shards_is_reported_with_the_limit() {
 }
 
 fn peak_resident_bytes() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").expect("proc is mounted");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("it is told");
-    let kib: u64 = line.split_whitespace().next().expect("a number").parse().expect("in kB");
-    kib << 10
+    (process_status_kib("VmHWM:") as u64) << 10
 }
 
 /// The memory that the limits do not cover: code, stacks, the catalog's cache and tables.
@@ -220,8 +197,7 @@ fn memory_bound_bytes(limits: &Limits, poll_bytes: usize) -> u64 {
 /// it writes, recovers and reads all of it.
 #[test]
 fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
-    let name = "limits::memory_is_bounded_by_the_limits_and_not_by_the_data";
-    let Some(dir) = rerun_test_in_child_process(name, &["env"]) else { return };
+    let Some(dir) = rerun_in_child(&[]) else { return };
     const PARTITIONS: u32 = 64;
     const TOTAL_BYTES: u64 = 512 << 20;
     const POLL_BYTES: usize = 4 << 20;
@@ -232,7 +208,7 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
     assert!(TOTAL_BYTES > 3 * max_bytes, "{} MiB", max_bytes >> 20);
     let one = tagged_batch(1, 4, 60_000);
     for number in 0..(TOTAL_BYTES / one.len() as u64) as u32 {
-        let id = corelog::PartitionId { partition: number % PARTITIONS, ..PARTITION };
+        let id = nth_partition(number % PARTITIONS);
         // Most appends do not wait for their write, so all partitions have unwritten data in their
         // tail buffers.
         let ack = if number % 64 == 63 { Ack::Written } else { Ack::Appended };
@@ -242,15 +218,14 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
     assert!(written < max_bytes, "{} MiB while {} are written", written >> 20, TOTAL_BYTES >> 20);
     // Drop the engine without closing it, so that there is something to recover.
     drop((engine, client));
-    let engine = builder(&dir, 1).open().expect("it opens");
-    let client = engine.client();
+    let (engine, client) = open_engine(builder(&dir, 1));
     let mut bytes = 0;
     for partition in 0..PARTITIONS {
-        let id = corelog::PartitionId { partition, ..PARTITION };
+        let id = nth_partition(partition);
         let mut next = 0;
         loop {
             let poll = Poll::offset(next).max_bytes(POLL_BYTES);
-            let records = client.poll(id, poll).wait().expect("it reads");
+            let records = polled(&client, id, poll);
             if records.is_empty() {
                 break;
             }
@@ -282,17 +257,13 @@ fn the_largest_batch_can_be_polled_while_all_leases_are_held() {
     // read buffer. The last of them shares a segment with the maximum-size batch that follows. That
     // batch therefore starts at an unaligned position, and needs the largest possible buffer.
     let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
-    for tag in 0..41 {
-        let bytes = tagged_batch(tag, 1, (512 << 10) + 8_192);
-        client.append(PARTITION, bytes, Ack::Written).wait().expect("it fits");
-    }
+    append_each(&client, PARTITION, 0..41, (512 << 10) + 8_192, Ack::Written);
     let largest = tagged_batch(99, 1, (64 << 20) - 256 - 48);
     let appended = client.append(PARTITION, largest.clone(), Ack::Durable).wait().expect("it fits");
     let last = appended.base_offset;
     // Restart, so that the polls read from disk.
     engine.close_blocking().expect("nothing is wrong");
-    let engine = builder(&dir, 1).limits(limits).open().expect("it opens again");
-    let client = engine.client();
+    let (engine, client) = open_engine(builder(&dir, 1).limits(limits));
     let copied = || client.stats().wait().expect("it is open").memory[0].copied;
     let mut kept = Vec::new();
     for offset in (0..41).cycle().take(200) {
@@ -308,7 +279,7 @@ fn the_largest_batch_can_be_polled_while_all_leases_are_held() {
     std::thread::spawn(move || drop(done.send(poll.wait())));
     let served = reply.recv_timeout(corelog_testkit::wait::WAIT_TIMEOUT);
     let records = served.expect("it waits for nobody's leases").expect("it is there");
-    let stored = crate::support::verified_batches(&records);
+    let stored = verified_batches(&records);
     assert!(stored[0][256..] == largest[256..], "the largest batch came back");
     drop((kept, records));
     engine.close_blocking().expect("nothing is wrong");

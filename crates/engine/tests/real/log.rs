@@ -5,11 +5,7 @@ use corelog_format::{
     INDEX_ENTRY_LEN, IndexEntry, UnverifiedBatch, index_file_name, segment_file_name,
 };
 
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, file_names, fresh_dir, open_with_topic,
-    partition_dir, poll_to_end, reopen_and_assert_clean_shutdown, small_segments_config,
-    tagged_batch, verified_batches,
-};
+use crate::support::*;
 
 /// Appends 60 batches of 1 to 5 messages and 3 KB to 150 KB each, which fill at least three
 /// segments of 1 MiB.
@@ -18,14 +14,13 @@ fn append_batches_of_varied_sizes(client: &Client) -> Vec<SentBatch> {
         .map(|tag| {
             let bytes = tagged_batch(tag, 1 + tag as u32 % 5, 3_000 + tag as usize * 450);
             let ack = [Ack::Appended, Ack::Written, Ack::Durable][tag as usize % 3];
-            let appended = client.append(PARTITION, bytes.clone(), ack).wait().expect("it fits");
-            SentBatch { bytes, acknowledgement: appended }
+            send_batch(client, PARTITION, bytes, ack)
         })
         .collect()
 }
 
 fn first_polled_offset(client: &Client, poll: Poll) -> Option<u64> {
-    client.poll(PARTITION, poll).wait().expect("nothing is damaged").first_offset()
+    polled(client, PARTITION, poll).first_offset()
 }
 
 /// Checks every kind of poll start position against the batches that were sent.
@@ -54,7 +49,7 @@ fn assert_poll_strategies(client: &Client, sent: &[SentBatch]) {
     let whole =
         sent.iter().find(|sent| sent.acknowledgement.message_count == 5).expect("there is one");
     let middle = Poll::offset(whole.acknowledgement.base_offset + 2).max_messages(2);
-    let records = client.poll(PARTITION, middle).wait().expect("nothing is damaged");
+    let records = polled(client, PARTITION, middle);
     assert_eq!(records.messages(), 2);
     assert_eq!(records.next_offset(), whole.acknowledgement.base_offset + 4);
     let sliced = &verified_batches(&records)[0];
@@ -80,19 +75,19 @@ fn every_poll_strategy_works_before_and_after_a_restart() {
 
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert_poll_strategies(&client, &sent);
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
-    sent.extend(append_one_more_batch(&client, &sent));
+    assert_stored(&client, PARTITION, &sent);
+    sent.push(append_one_more_batch(&client, &sent));
     assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1));
     engine.close_blocking().expect("nothing is wrong");
 }
 
-fn append_one_more_batch(client: &Client, before: &[SentBatch]) -> Vec<SentBatch> {
+fn append_one_more_batch(client: &Client, before: &[SentBatch]) -> SentBatch {
     let last = before.last().expect("there is one").acknowledgement;
-    let bytes = tagged_batch(1_000, 2, 10);
-    let appended = client.append(PARTITION, bytes.clone(), Ack::Written).wait().expect("it fits");
+    let sent = send_batch(client, PARTITION, tagged_batch(1_000, 2, 10), Ack::Written);
+    let appended = sent.acknowledgement;
     assert_eq!(appended.base_offset, last.base_offset + u64::from(last.message_count));
     assert!(appended.base_timestamp > last.base_timestamp);
-    vec![SentBatch { bytes, acknowledgement: appended }]
+    sent
 }
 
 /// The files look like the Iggy server's: names of 20 digits, only contiguous batches, and 24-byte
@@ -159,12 +154,11 @@ fn the_largest_batch_is_read_back_before_and_after_a_restart() {
     let frame = (64 << 20) - 256 - 48;
     let largest = tagged_batch(1, 1, frame);
     assert_eq!(largest.len(), 64 << 20);
-    let appended = client.append(PARTITION, largest.clone(), Ack::Written).wait().expect("it fits");
-    let mut sent = vec![SentBatch { bytes: largest, acknowledgement: appended }];
-    sent.extend(append_one_more_batch(&client, &sent));
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+    let mut sent = vec![send_batch(&client, PARTITION, largest, Ack::Written)];
+    sent.push(append_one_more_batch(&client, &sent));
+    assert_stored(&client, PARTITION, &sent);
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+    assert_stored(&client, PARTITION, &sent);
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -1,19 +1,17 @@
 //! What users of the engine see when an executor dies, because a task spawned directly on it panics
 //! or a system call fails.
 
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use corelog::error::{AppendError, PollError};
 use corelog::internal::{CloseError, RunError};
 use corelog::machine::Runtime;
-use corelog::{
-    Ack, BatchBuilder, Client, EngineBuilder, Message, PartitionId, Poll, Records, TopicConfig,
-};
+use corelog::{Ack, BatchBuilder, Client, EngineBuilder, Message, PartitionId, Poll, Records};
+use futures_lite::future::block_on;
 use glommio::TaskQueueHandle;
 
-use crate::support::fresh_dir;
+use crate::support::*;
 
 const PARTITIONS: [PartitionId; 2] = [PartitionId::new(0, 0, 0), PartitionId::new(0, 0, 1)];
 
@@ -29,9 +27,7 @@ fn builder(runtime: Runtime, dir: &Path) -> EngineBuilder {
 }
 
 fn tagged_batch(tag: u64) -> Vec<u8> {
-    let mut batch = BatchBuilder::new();
-    batch.push(Message::new(&[tag as u8; 20_000])).expect("it fits");
-    batch.finish().expect("there is a message")
+    BatchBuilder::build([Message::new(&[tag as u8; 20_000])]).expect("it fits")
 }
 
 fn append_with_written_ack(client: &Client, id: PartitionId, tag: u64) {
@@ -40,27 +36,15 @@ fn append_with_written_ack(client: &Client, id: PartitionId, tag: u64) {
 
 /// Returns the first byte of each payload in a partition.
 fn first_byte_of_each_stored_payload(client: &Client, id: PartitionId) -> Vec<u8> {
-    let records = client.poll(id, Poll::first()).wait().expect("it is served");
+    let records = polled(client, id, Poll::first());
     first_byte_of_each_payload(&records)
 }
 
 fn first_byte_of_each_payload(records: &Records) -> Vec<u8> {
-    let tag = |batch: corelog_shard::RecordBatch<'_>| {
-        batch.verify().expect("whole").frames().map(|frame| frame.payload()[0]).collect::<Vec<_>>()
-    };
-    records.batches().flat_map(|batch| tag(batch.expect("whole"))).collect()
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("the target is writable");
-    for entry in fs::read_dir(from).expect("it is there").flatten() {
-        let from = entry.path();
-        let to = to.join(entry.file_name());
-        match entry.file_type().expect("it is known").is_dir() {
-            true => copy_dir(&from, &to),
-            false => drop(fs::copy(&from, &to).expect("it can be read")),
-        }
+    for batch in records.batches() {
+        batch.expect("a header").verify().expect("it is whole");
     }
+    records.iter().map(|record| record.expect("it is whole").payload()[0]).collect()
 }
 
 async fn panicking_task() {
@@ -97,16 +81,12 @@ fn a_dying_executor_does_not_affect_other_shards() {
 fn assert_executor_death_is_isolated(runtime: Runtime) {
     let dir = fresh_dir(&format!("executor_lost_{runtime}"));
     let data = dir.join("data");
-    let engine = builder(runtime, &data).open().expect("a fresh directory opens");
-    let client = engine.client();
-    client.catalog().create_stream("s").wait().expect("it is new");
-    let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
-    client.catalog().create_topic(0, "t", config).wait().expect("it is new");
+    let (engine, client) = open_and_create_topic(builder(runtime, &data), default_partitions(2));
     for id in PARTITIONS {
         (0..10).for_each(|tag| append_with_written_ack(&client, id, tag));
     }
     let [lost, alive] = PARTITIONS;
-    let held = client.poll(lost, Poll::first()).wait().expect("it is served");
+    let held = polled(&client, lost, Poll::first());
     let at_the_end = || Poll::offset(1_000).max_wait(Duration::from_secs(3_600));
     let waiting = client.poll(lost, at_the_end());
     let dying_shard = lost.owner(2);
@@ -126,10 +106,9 @@ fn assert_executor_death_is_isolated(runtime: Runtime) {
         kill_executor(runtime);
         std::future::pending::<()>().await;
     });
-    let tokio = tokio::runtime::Builder::new_current_thread().build().expect("it starts");
-    let ran = tokio.block_on(ran);
+    let ran = block_on(ran);
     assert!(matches!(ran, Err(RunError::Closed)), "{ran:?}");
-    let waited = tokio.block_on(of_other_shard).expect("its shard lives");
+    let waited = block_on(of_other_shard).expect("its shard lives");
     assert!(matches!(waited, Err(PollError::Closed)), "{waited:?}");
     let waited = waiting.wait();
     assert!(matches!(waited, Err(PollError::Closed)), "{waited:?}");
@@ -156,8 +135,7 @@ fn assert_executor_death_is_isolated(runtime: Runtime) {
 
     // Open a copy, because the dead executor still holds the locks of the original.
     copy_dir(&data, &dir.join("copy"));
-    let engine = builder(runtime, &dir.join("copy")).open().expect("it opens");
-    let client = engine.client();
+    let (engine, client) = open_engine(builder(runtime, &dir.join("copy")));
     let found = first_byte_of_each_stored_payload(&client, lost);
     assert!(found.len() >= 10, "{found:?}");
     assert_eq!(found, (0..found.len() as u8).collect::<Vec<_>>());

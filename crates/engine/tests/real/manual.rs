@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::{child_test_command, fresh_dir, test_dir_if_child_process};
+use crate::support::*;
 
 #[rustfmt::skip]
 mod readme_example {
@@ -148,13 +148,7 @@ fn doc_examples_print_the_expected_output_on_new_and_existing_data() {
         "hello\njob 0: pack\njob 1: ship\nrent has offset 0\nwater has offset 1\nresume at Some(1)\nthe last batch has offset 3000\n",
         "hello\nhello\njob 2: pack\njob 3: ship\nrent was stored before\nwater was stored before\nresume at Some(1)\nthe last batch has offset 7000\n",
     ] {
-        let output = child_test_command(
-            "manual::doc_examples_print_the_expected_output_on_new_and_existing_data",
-            &[],
-            &dir,
-        )
-        .output()
-        .unwrap();
+        let output = child_test_command(&test_name(), &[], &dir).output().unwrap();
         assert!(
             output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected),
             "{output:?}"

@@ -6,14 +6,9 @@ use std::fs;
 use corelog::error::AppendError;
 use corelog::internal::format::checksum::xxh3;
 use corelog::internal::format::{BatchHeader, UnverifiedBatch};
-use corelog::{
-    Ack, BatchBuilder, Client, HeaderValue, Message, PartitionId, Poll, Record, TopicConfig,
-};
+use corelog::{Ack, BatchBuilder, Client, HeaderValue, Message, Poll, Record, TopicConfig};
 
-use crate::support::{
-    PARTITION, fresh_dir, open_and_adopt_segments, open_with_topic, partition_dir,
-    reopen_and_assert_clean_shutdown, tagged_batch,
-};
+use crate::support::*;
 
 /// Builds a batch in which message `n` has id `100 + n`, origin timestamp `5000 - n`, payload
 /// `[n; len]` and header `n`.
@@ -41,7 +36,7 @@ fn read_to_end(client: &Client, mut next: u64, count: u32) -> Vec<Record> {
     let mut read = Vec::new();
     loop {
         let poll = Poll::offset(next).max_messages(count).max_bytes(8 << 20);
-        let records = client.poll(PARTITION, poll).wait().unwrap();
+        let records = polled(client, PARTITION, poll);
         assert_eq!(records.iter().count(), records.messages() as usize);
         read.extend(records.iter().map(Result::unwrap));
         if records.lag() == 0 {
@@ -81,7 +76,7 @@ fn record_payloads_point_into_the_polled_buffers_without_a_copy() {
     let (_engine, client) =
         open_with_topic(&fresh_dir("messages_views"), 1, TopicConfig::default());
     client.append(PARTITION, numbered_batch(0..5, 100), Ack::Durable).wait().unwrap();
-    let records = client.poll(PARTITION, Poll::offset(2)).wait().unwrap();
+    let records = polled(&client, PARTITION, Poll::offset(2));
     let payloads: Vec<_> = records.iter().map(|record| record.unwrap().into_payload()).collect();
     assert_eq!(payloads.len(), 3);
     for payload in payloads {
@@ -119,7 +114,7 @@ fn messages_in_an_iggy_segment_get_consecutive_offsets_despite_wrong_offset_delt
     let segment = with_wrong_offset_deltas(numbered_batch(0..4, 10));
     fs::write(partition.join("00000000000000000000.log"), segment).unwrap();
     let (_engine, client) = open_and_adopt_segments(&dir);
-    let adopted = client.poll(PARTITION, Poll::first()).wait().unwrap();
+    let adopted = polled(&client, PARTITION, Poll::first());
     let again = adopted.batches().next().unwrap().unwrap().to_appendable().unwrap();
     client.append(PARTITION, again, Ack::Appended).wait().unwrap();
     let read = read_to_end(&client, 1, 100);
@@ -134,8 +129,7 @@ fn messages_in_an_iggy_segment_get_consecutive_offsets_despite_wrong_offset_delt
 fn a_poll_at_or_beyond_the_end_of_the_log_reports_zero_lag() {
     let (_engine, client) = open_with_topic(&fresh_dir("messages_lag"), 1, TopicConfig::default());
     client.append(PARTITION, tagged_batch(0, 5, 10), Ack::Appended).wait().unwrap();
-    let poll =
-        |offset| client.poll(PARTITION, Poll::offset(offset).max_messages(2)).wait().unwrap();
+    let poll = |offset| polled(&client, PARTITION, Poll::offset(offset).max_messages(2));
     assert_eq!([0, 3, 5, 1_000_000].map(|offset| poll(offset).lag()), [3, 0, 0, 0]);
     let beyond = poll(1_000_000);
     assert_eq!((beyond.next_offset(), beyond.end_offset()), (1_000_000, 5));
@@ -144,11 +138,10 @@ fn a_poll_at_or_beyond_the_end_of_the_log_reports_zero_lag() {
 
 #[test]
 fn a_batch_polled_from_its_middle_can_be_appended_again() {
-    let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
-    let (_engine, client) = open_with_topic(&fresh_dir("messages_again"), 1, config);
-    let copy = PartitionId { partition: 1, ..PARTITION };
+    let (_engine, client) = open_with_topic(&fresh_dir("messages_again"), 1, default_partitions(2));
+    let copy = nth_partition(1);
     client.append(PARTITION, numbered_batch(0..6, 20), Ack::Appended).wait().unwrap();
-    let records = client.poll(PARTITION, Poll::offset(2).max_messages(3)).wait().unwrap();
+    let records = polled(&client, PARTITION, Poll::offset(2).max_messages(3));
     let sliced = records.batches().next().unwrap().unwrap();
     let verbatim = client.append(copy, sliced.bytes().to_vec(), Ack::Appended).wait();
     assert!(matches!(verbatim, Err(AppendError::Refused(_))));
@@ -158,7 +151,7 @@ fn a_batch_polled_from_its_middle_can_be_appended_again() {
     let rebuilt = BatchBuilder::build(read.iter().map(Record::to_message)).unwrap();
     client.append(copy, rebuilt, Ack::Appended).wait().unwrap();
 
-    let copied = client.poll(copy, Poll::first()).wait().unwrap();
+    let copied = polled(&client, copy, Poll::first());
     assert_eq!(copied.messages(), 6);
     for (n, record) in [2, 3, 4, 2, 3, 4].into_iter().zip(copied) {
         assert_is_message_number(&record.unwrap(), n, 20);

@@ -11,10 +11,7 @@ use corelog::error::ChangeError;
 use corelog::internal::{TopicUpdate, rebuild_catalog};
 use corelog::{Ack, Client, Engine, PartitionId, TopicConfig};
 
-use crate::support::{
-    PARTITION, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_to_end,
-    tagged_batch, wait_for_retention_pass,
-};
+use crate::support::*;
 
 fn open_two_shards(dir: &Path) -> Engine {
     builder(dir, 2).open().unwrap()
@@ -26,9 +23,7 @@ fn create_filled_topic(client: &Client, name: &str, batches: u64) -> PartitionId
     let (stream, topic) =
         client.catalog().create_topic("s", name, TopicConfig::default()).wait().unwrap();
     let id = PartitionId::new(stream, topic, 0);
-    for tag in 0..batches {
-        client.append(id, tagged_batch(tag, 1, 10), Ack::Written).wait().unwrap();
-    }
+    append_each(client, id, 0..batches, 10, Ack::Written);
     id
 }
 
@@ -39,8 +34,7 @@ fn topic_summaries(dir: &Path) -> Vec<String> {
     let mut all = Vec::new();
     for stream in client.catalog().streams() {
         for topic in client.catalog().topics(stream.id).unwrap() {
-            let batches =
-                poll_to_end(&client, PartitionId::new(stream.id, topic.id, 0), 0, 1 << 20);
+            let batches = read_all(&client, PartitionId::new(stream.id, topic.id, 0));
             all.push(format!("{}/{}={}", stream.name, topic.name, batches.len()));
         }
     }
@@ -148,7 +142,7 @@ fn an_iggy_data_directory_is_refused_until_a_catalog_is_built_for_it() {
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
     let engine = builder(&dir, 1).open().unwrap();
     assert_eq!(engine.opened().partitions, 2);
-    assert!(poll_to_end(&engine.client(), id, 0, 1 << 20).concat() == written);
+    assert!(read_all(&engine.client(), id).concat() == written);
     assert_eq!(engine.client().offset(id, ConsumerKey::group(4)).wait().unwrap(), Some(77));
 }
 
@@ -176,12 +170,6 @@ fn a_moved_directory_is_reported_and_works_through_a_symlink() {
     assert!(topic_summaries(&dir) == ["s/t=0"] && partition.is_symlink());
     open_two_shards(&dir).client().catalog().delete_topic("s", "t").wait().unwrap();
     assert_eq!(file_names(&elsewhere, ""), before);
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    assert!(
-        std::process::Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success()
-    );
 }
 
 #[test]
@@ -342,7 +330,7 @@ fn startup_completes_an_interrupted_topic_creation_that_left_an_empty_directory(
 fn expiry_is_suspended_after_a_startup_with_the_clock_far_ahead() {
     let dir = fresh_dir("clock_ahead_at_start");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    client.append(PARTITION, tagged_batch(0, 1, 10), Ack::Written).wait().unwrap();
+    append_one(&client, PARTITION, 0, 10, Ack::Written);
     drop(engine);
     let catalog = fs::File::open(dir.join("catalog.redb")).unwrap();
     catalog.set_modified(SystemTime::now() - Duration::from_secs(365 * 86_400)).unwrap();

@@ -3,31 +3,19 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use corelog::calls::Call;
-use corelog::error::AppendError;
 use corelog::{Ack, Appended, Poll};
 
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, fresh_dir, open_with_topic, poll_to_end,
-    small_segments_config, tagged_batch,
-};
+use crate::journal_support::AckedBatches;
+use crate::support::*;
 
 #[test]
 fn pipelined_appends_keep_their_order() {
     let dir = fresh_dir("pipelined");
     let (engine, client) = open_with_topic(&dir, 2, small_segments_config());
-    let bytes: Vec<_> = (0..1_000).map(|tag| tagged_batch(tag, 2, 1_000)).collect();
-    let call = |bytes: &bytes::Bytes| client.append(PARTITION, bytes.clone(), Ack::Written);
-    let calls: Vec<_> = bytes.iter().map(call).collect();
-    let await_ack = |(bytes, call): (&bytes::Bytes, Call<Appended, AppendError>)| SentBatch {
-        bytes: bytes.clone(),
-        acknowledgement: call.wait().expect("it fits"),
-    };
-    let sent: Vec<_> = bytes.iter().zip(calls).map(await_ack).collect();
-    for (number, sent) in sent.iter().enumerate() {
-        assert_eq!(sent.acknowledgement.base_offset, 2 * number as u64);
-    }
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+    let mut ledger = AckedBatches::default();
+    let batches = (0..1_000).map(|tag| (PARTITION, tagged_batch(tag, 2, 1_000)));
+    ledger.append_at_once(&client, batches, Ack::Written);
+    ledger.assert_stored(&client);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -40,7 +28,8 @@ fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
     let dir = fresh_dir("sixteen");
     let (engine, client) = open_with_topic(&dir, 2, small_segments_config());
     let mut acks: Vec<(u64, u32, u64)> = std::thread::scope(|scope| {
-        let append_all = |thread: u64, client: corelog::Client| {
+        let client = &client;
+        let append_all = move |thread: u64| {
             let mut in_flight = VecDeque::new();
             let mut acks = Vec::new();
             for nth in 0..BATCHES_PER_THREAD {
@@ -48,25 +37,18 @@ fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][(tag % 3) as usize];
                 let bytes = tagged_batch(tag, 1 + (tag % 4) as u32, 100 + tag as usize % 900);
                 in_flight.push_back((tag, client.append(PARTITION, bytes, ack)));
-                while in_flight.len() > (tag % 5) as usize {
+                let depth = if nth + 1 < BATCHES_PER_THREAD { tag % 5 } else { 0 };
+                while in_flight.len() > depth as usize {
                     let (tag, call) = in_flight.pop_front().expect("there is one");
                     let Appended { base_offset, message_count, .. } = call.wait().expect("it fits");
                     acks.push((base_offset, message_count, tag));
                 }
             }
-            for (tag, call) in in_flight {
-                let Appended { base_offset, message_count, .. } = call.wait().expect("it fits");
-                acks.push((base_offset, message_count, tag));
-            }
             assert!(acks.is_sorted(), "thread {thread}: in the order of its calls");
             acks
         };
-        let threads: Vec<_> = (0..THREADS)
-            .map(|thread| {
-                let client = client.clone();
-                scope.spawn(move || append_all(thread, client))
-            })
-            .collect();
+        let threads: Vec<_> =
+            (0..THREADS).map(|thread| scope.spawn(move || append_all(thread))).collect();
         threads.into_iter().flat_map(|thread| thread.join().expect("no panic")).collect()
     });
     acks.sort_unstable();
@@ -80,28 +62,12 @@ fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
     engine.close_blocking().expect("nothing is wrong");
 
     // Scan the segment files directly, without the engine.
-    let dir = crate::support::partition_dir(&dir, PARTITION);
-    let mut stored = acks.iter();
-    for log in crate::support::file_names(&dir, ".log") {
-        let bytes = std::fs::read(dir.join(&log)).expect("it can be read");
-        let mut end = 0;
-        for step in corelog_format::scan(&bytes, 0, corelog_format::Expect::default()) {
-            match step {
-                corelog_format::Step::Batch { at, batch: found, .. } => {
-                    let (base_offset, message_count, tag) = stored.next().expect("no more");
-                    let header = found.header();
-                    assert_eq!(header.base_offset, *base_offset, "{log}");
-                    let len = 100 + *tag as usize % 900;
-                    assert!(found.bytes()[256..] == tagged_batch(*tag, *message_count, len)[256..]);
-                    end = at + found.bytes().len() as u64;
-                }
-                corelog_format::Step::End { at } => assert_eq!(at, bytes.len() as u64, "{log}"),
-                other => panic!("{log}: {other:?}"),
-            }
-        }
-        assert_eq!(end, bytes.len() as u64, "{log} ends with its last batch");
+    let stored = batches_in_closed_segments(&dir, PARTITION);
+    assert_eq!(stored.len(), acks.len(), "every batch is in a file, once");
+    for (found, (base_offset, message_count, tag)) in stored.iter().zip(acks) {
+        assert_eq!(corelog_format::BatchHeader::parse(found).unwrap().base_offset, base_offset);
+        assert!(found[256..] == tagged_batch(tag, message_count, 100 + tag as usize % 900)[256..]);
     }
-    assert_eq!(stored.count(), 0, "every batch is in a file, once");
 }
 
 /// Readers follow the end of a log that two producers write to. Every poll continues where the
@@ -137,7 +103,7 @@ fn readers_see_no_gap_while_producers_append() {
                     let last_round = done.load(Ordering::Acquire);
                     let poll =
                         if next == 0 { start } else { Poll::offset(next).max_bytes(100_000) };
-                    let records = client.poll(PARTITION, poll).wait().expect("nothing is damaged");
+                    let records = polled(&client, PARTITION, poll);
                     if records.is_empty() {
                         if last_round {
                             break;

@@ -3,14 +3,10 @@
 use corelog::internal::RunError;
 use corelog::{Ack, PartitionId, Poll, ShardContext};
 
-use crate::callers::block_on;
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, poll_to_end, reopen_and_assert_clean_shutdown,
-    rerun_test_in_child_process, small_segments_config, tagged_batch,
-};
-use crate::support::{open_with_topic, verified_batches, wait_until_idle};
+use crate::support::*;
+use futures_lite::future::block_on;
 
-const OTHER_PARTITION: PartitionId = PartitionId { partition: 1, ..PARTITION };
+const OTHER_PARTITION: PartitionId = nth_partition(1);
 
 /// Panics when it is dropped, unless that is because of another panic.
 struct PanicOnDrop;
@@ -58,21 +54,15 @@ async fn panic_with_io_in_flight(shard: ShardContext, tag: u64) {
 /// memory, so that a use after free would show.
 #[test]
 fn a_panic_with_leases_held_and_io_in_flight_affects_only_its_task() {
-    let name = "panics::a_panic_with_leases_held_and_io_in_flight_affects_only_its_task";
-    let Some(dir) = rerun_test_in_child_process(name, &["env", "MALLOC_PERTURB_=165"]) else {
+    let Some(dir) = rerun_in_child(&["env", "MALLOC_PERTURB_=165"]) else {
         return;
     };
-    let config = corelog::TopicConfig { partitions: 2, ..small_segments_config() };
-    let (engine, client) = open_with_topic(&dir, 2, config);
-    let append = |id, tag| {
-        let bytes = tagged_batch(tag, 1, 60_000);
-        let appended = client.append(id, bytes.clone(), Ack::Written).wait().expect("it fits");
-        SentBatch { bytes, acknowledgement: appended }
-    };
+    let (engine, client) = open_with_topic(&dir, 2, small_partitions(2));
+    let append = |id, tag| send_batch(&client, id, tagged_batch(tag, 1, 60_000), Ack::Written);
     let first: Vec<_> = (0..20).map(|tag| append(PARTITION, tag)).collect();
     append(OTHER_PARTITION, 0);
     for round in 1..=24 {
-        let held = client.poll(PARTITION, Poll::first()).wait().expect("it is served");
+        let held = polled(&client, PARTITION, Poll::first());
         let ran = block_on(engine.run_on_shard(round as usize % 2, move |shard| async move {
             panic_with_io_in_flight(shard, round).await;
         }));
@@ -81,24 +71,21 @@ fn a_panic_with_leases_held_and_io_in_flight_affects_only_its_task() {
         for id in [PARTITION, OTHER_PARTITION] {
             append(id, 1_000 + round);
         }
-        assert_same_batches(
-            PARTITION,
-            &first[..verified_batches(&held).len()],
-            &verified_batches(&held),
-        );
+        let held = verified_batches(&held);
+        assert_same_batches(PARTITION, &first[..held.len()], &held);
     }
     // Only the panics of spawned tasks are counted. A panic in `run_on_shard` is returned to its
     // caller.
     let stats = wait_until_idle(&client, 8);
     assert!(stats.shards.iter().all(|shard| shard.failed.is_empty()), "no partition was hurt");
-    let stored = [PARTITION, OTHER_PARTITION].map(|id| poll_to_end(&client, id, 0, 1 << 20));
+    let stored = [PARTITION, OTHER_PARTITION].map(|id| read_all(&client, id));
     // A dropped append may be stored, but at most once, intact and in order. `poll_to_end` verifies
     // that.
     assert!(stored[0].len() >= 20 + 24 && stored[1].len() > 24);
     engine.close_blocking().expect("the shards end in order");
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     for (id, before) in [PARTITION, OTHER_PARTITION].into_iter().zip(&stored) {
-        assert!(poll_to_end(&client, id, 0, 1 << 20) == *before, "{id}");
+        assert!(read_all(&client, id) == *before, "{id}");
     }
     engine.close_blocking().expect("nothing is wrong");
 }

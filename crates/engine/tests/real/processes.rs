@@ -8,10 +8,7 @@ use corelog::error::OpenError;
 use corelog::internal::LockError;
 use corelog::{Ack, TopicConfig};
 
-use crate::support::{
-    PARTITION, builder, child_test_command, fresh_dir, open_with_topic, poll_to_end,
-    reopen_and_assert_clean_shutdown, tagged_batch, test_dir_if_child_process,
-};
+use crate::support::*;
 
 /// The number of batches that the child process appends.
 const BATCHES_APPENDED_BY_CHILD: u64 = 20;
@@ -29,12 +26,7 @@ impl Drop for KillOnDrop {
 /// Runs in the child process: opens the directory, appends, prints `holding` and waits for ever.
 fn keep_directory_locked_forever(dir: &Path) -> ! {
     let (_engine, client) = open_with_topic(dir, 1, TopicConfig::default());
-    for tag in 0..BATCHES_APPENDED_BY_CHILD {
-        client
-            .append(PARTITION, tagged_batch(tag, 1, 5_000), Ack::Written)
-            .wait()
-            .expect("it fits");
-    }
+    append_each(&client, PARTITION, 0..BATCHES_APPENDED_BY_CHILD, 5_000, Ack::Written);
     eprintln!("holding");
     loop {
         std::thread::park();
@@ -49,10 +41,10 @@ fn a_second_process_cannot_open_the_data_directory_until_the_first_has_exited() 
         keep_directory_locked_forever(&dir);
     }
     let dir = fresh_dir("two_processes");
-    let name =
-        "processes::a_second_process_cannot_open_the_data_directory_until_the_first_has_exited";
-    let started =
-        child_test_command(name, &[], &dir).stderr(Stdio::piped()).stdout(Stdio::null()).spawn();
+    let started = child_test_command(&test_name(), &[], &dir)
+        .stderr(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn();
     let mut holder = KillOnDrop(started.expect("it can be started"));
     let child_stderr = BufReader::new(holder.0.stderr.take().expect("it is piped"));
     assert!(child_stderr.lines().map_while(Result::ok).any(|line| line == "holding"), "it holds");
@@ -66,7 +58,7 @@ fn a_second_process_cannot_open_the_data_directory_until_the_first_has_exited() 
     let stale = std::fs::read_to_string(dir.join("LOCK")).expect("nobody has removed it");
     assert_eq!(stale.trim(), other.to_string());
     let engine = builder(&dir, 1).open().expect("nobody has it any more");
-    let stored = poll_to_end(&engine.client(), PARTITION, 0, 1 << 20);
+    let stored = read_all(&engine.client(), PARTITION);
     assert_eq!(
         stored.len() as u64,
         BATCHES_APPENDED_BY_CHILD,
@@ -81,7 +73,7 @@ fn a_second_process_cannot_open_the_data_directory_until_the_first_has_exited() 
 fn a_child_process_inherits_no_engine_descriptors() {
     let dir = fresh_dir("inherited");
     let (engine, client) = open_with_topic(&dir, 2, TopicConfig::default());
-    client.append(PARTITION, tagged_batch(1, 1, 5_000), Ack::Written).wait().expect("it fits");
+    append_one(&client, PARTITION, 1, 5_000, Ack::Written);
     let mut command = Command::new("sh");
     command.args(["-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut program = KillOnDrop(command.spawn().expect("it can be started"));
@@ -89,9 +81,7 @@ fn a_child_process_inherits_no_engine_descriptors() {
     // the close-on-exec descriptors.
     let output = BufReader::new(program.0.stdout.take().expect("it is piped"));
     output.lines().next().expect("it runs").expect("it can be read");
-    let numbers = std::fs::read_dir(format!("/proc/{}/fd", program.0.id())).expect("it runs");
-    let targets = numbers.flatten().filter_map(|number| std::fs::read_link(number.path()).ok());
-    let ours: Vec<_> = targets
+    let ours: Vec<_> = open_files_of(program.0.id())
         .filter(|target| target.starts_with(&dir) || target.to_string_lossy().contains("io_uring"))
         .collect();
     assert!(ours.is_empty(), "{ours:?}");

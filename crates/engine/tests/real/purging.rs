@@ -7,25 +7,23 @@ use std::time::Duration;
 
 use corelog::consumers::ConsumerKey;
 use corelog::error::{AppendError, PollError, storage};
-use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
+use corelog::{Ack, Client, Poll, TopicConfig};
 use corelog_format::BatchHeader;
 use corelog_testkit::sample_or_full_size;
 use corelog_testkit::wait::until;
 
-use crate::support::{
-    PARTITION, builder, fresh_dir, open_with_topic, partition_dir,
-    reopen_and_assert_clean_shutdown, small_segments_config, tagged_batch, verified_batches,
-};
+use crate::support::*;
 
 const CONSUMER: ConsumerKey = ConsumerKey::numbered(1);
-const PURGED_PARTITION: PartitionId = PARTITION;
 
 /// Whether `error` means that the partition is being purged or was deleted.
 fn is_partition_gone(error: &PollError) -> bool {
-    let gone_messages =
-        [PollError::UnknownPartition(PURGED_PARTITION).to_string(), PollError::Closed.to_string()];
-    gone_messages.contains(&error.to_string())
-        || matches!(error, PollError::Storage(storage::PollError::Closed))
+    matches!(
+        error,
+        PollError::UnknownPartition(PARTITION)
+            | PollError::Closed
+            | PollError::Storage(storage::PollError::Closed)
+    )
 }
 
 /// Appends batches that are tagged with `round`, which is incremented after each purge. Returns the
@@ -142,16 +140,12 @@ fn a_partition_with_a_damaged_manifest_can_be_purged_or_deleted() {
     for delete in [false, true] {
         let dir = fresh_dir(&format!("emptying_unreadable_{delete}"));
         let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-        client.append(PARTITION, tagged_batch(1, 1, 100), Ack::Durable).wait().expect("it fits");
+        append_one(&client, PARTITION, 1, 100, Ack::Durable);
         engine.close_blocking().expect("nothing is wrong");
         fs::write(partition_dir(&dir, PARTITION).join("manifest"), [0xEE; 8192])
             .expect("it is there");
-        let engine = builder(&dir, 1).open().expect("it is read without a mark");
-        let client = engine.client();
-        assert_eq!(
-            client.poll(PARTITION, Poll::first()).wait().expect("it is served").messages(),
-            1
-        );
+        let (engine, client) = open_engine(builder(&dir, 1));
+        assert_eq!(polled(&client, PARTITION, Poll::first()).messages(), 1);
         fs::write(partition_dir(&dir, PARTITION).join("manifest"), [0xEE; 8192])
             .expect("it is there");
         if delete {
@@ -160,35 +154,8 @@ fn a_partition_with_a_damaged_manifest_can_be_purged_or_deleted() {
         } else {
             client.catalog().purge_topic(0, 0).wait().expect("it is there");
         }
-        let records = client.poll(PARTITION, Poll::first()).wait().expect("it is served");
+        let records = polled(&client, PARTITION, Poll::first());
         assert!(records.is_empty(), "{} messages came back", records.messages());
         engine.close_blocking().expect("nothing is wrong");
     }
-}
-
-/// A new partition that reuses the number of a removed partition does not inherit its offsets.
-#[test]
-fn stored_offsets_are_deleted_with_a_removed_partition() {
-    let dir = fresh_dir("emptying_stored");
-    let (engine, client) =
-        open_with_topic(&dir, 1, TopicConfig { partitions: 2, ..small_segments_config() });
-    let id = PartitionId { partition: 1, ..PARTITION };
-    let catalog = client.catalog();
-    let append =
-        |tag| client.append(id, tagged_batch(tag, 1, 9), Ack::Durable).wait().expect("it fits");
-    for tag in 0..3 {
-        append(tag);
-    }
-    client.store_offset(id, CONSUMER, 2, Ack::Durable).wait().expect("it is there");
-    catalog.remove_partitions(0, 0, 1).wait().expect("there are two");
-    catalog.add_partitions(0, 0, 1).wait().expect("there is room");
-    append(9);
-    assert_eq!(client.offset(id, CONSUMER).wait().expect("it is known"), None);
-    let first = client.poll(id, Poll::next(CONSUMER)).wait().expect("it is served");
-    assert_eq!((first.first_offset(), first.messages()), (Some(0), 1));
-    drop(first);
-    engine.close_blocking().expect("nothing is wrong");
-    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
-    assert_eq!(client.offset(id, CONSUMER).wait().expect("it is known"), None);
-    engine.close_blocking().expect("nothing is wrong");
 }

@@ -3,16 +3,29 @@
 use corelog::{Ack, Client, Limits, Poll, Records, TopicConfig};
 use corelog_testkit::wait::until;
 
-use crate::support::{
-    PARTITION, builder, fresh_dir, open_with_topic, reopen_and_assert_clean_shutdown, small_limits,
-    tagged_batch, verified_batches,
-};
+use crate::support::*;
 
-/// Returns the number of leases, the buffer bytes that they keep alive, and how often reply data
-/// was copied instead of leased.
-fn lease_count_leased_bytes_and_copy_count(client: &Client) -> (usize, usize, u64) {
+#[derive(Debug, Default, Clone, Copy, PartialEq)]
+struct Leases {
+    count: usize,
+    /// The buffer bytes that the leases keep alive.
+    bytes: usize,
+    /// How often reply data was copied instead of leased.
+    copied: u64,
+}
+
+fn leases(client: &Client) -> Leases {
     let memory = client.totals().wait().expect("it is open").memory[0];
-    (memory.leases, memory.lease_bytes, memory.copied)
+    Leases { count: memory.leases, bytes: memory.lease_bytes, copied: memory.copied }
+}
+
+/// Opens an engine whose partition has 20 batches of three messages.
+fn open_with_batches(dir: &std::path::Path) -> (corelog::Engine, Client) {
+    let (engine, client) = open_with_topic(dir, 1, TopicConfig::default());
+    for tag in 0..20 {
+        send_batch(&client, PARTITION, tagged_batch(tag, 3, 3_000), Ack::Written);
+    }
+    (engine, client)
 }
 
 fn concatenated_bytes(records: &Records) -> Vec<u8> {
@@ -20,7 +33,7 @@ fn concatenated_bytes(records: &Records) -> Vec<u8> {
 }
 
 /// Returns the length, message count and offsets of `records`.
-fn byte_len_message_count_and_offsets(records: &Records) -> (usize, u32, Option<u64>, u64, u64) {
+fn summary(records: &Records) -> (usize, u32, Option<u64>, u64, u64) {
     let first = records.first_offset();
     let next = records.next_offset();
     let end = records.end_offset();
@@ -30,20 +43,13 @@ fn byte_len_message_count_and_offsets(records: &Records) -> (usize, u32, Option<
 /// Polls records and copies them. Checks that no lease remains after the original is dropped, and
 /// returns the copy.
 fn assert_copy_releases_leases(client: &Client, sent: &[u8]) -> Records {
-    let poll = || client.poll(PARTITION, Poll::first()).wait().expect("nothing is damaged");
+    let poll = || polled(client, PARTITION, Poll::first());
     let records = poll();
-    let (leases, bytes, copied) = lease_count_leased_bytes_and_copy_count(client);
-    assert!(leases > 0 && bytes >= records.len() && copied == 0, "{leases}, {bytes}, {copied}");
+    let held = leases(client);
+    assert!(held.count > 0 && held.bytes >= records.len() && held.copied == 0, "{held:?}");
     let owned = records.to_owned();
-    assert_eq!(
-        lease_count_leased_bytes_and_copy_count(client),
-        (leases, bytes, 0),
-        "the records still hold theirs"
-    );
-    assert_eq!(
-        (byte_len_message_count_and_offsets(&owned), owned.slices().len()),
-        (byte_len_message_count_and_offsets(&records), 1)
-    );
+    assert_eq!(leases(client), held, "the records still hold theirs");
+    assert_eq!((summary(&owned), owned.slices().len()), (summary(&records), 1));
     assert!(concatenated_bytes(&owned) == concatenated_bytes(&records), "the bytes are the same");
     assert!(concatenated_bytes(&owned) == sent, "and are those of the log");
     let address_range = |records: &Records| records.slices()[0].as_ptr_range();
@@ -51,11 +57,7 @@ fn assert_copy_releases_leases(client: &Client, sent: &[u8]) -> Records {
     let ours = address_range(&owned);
     assert!(theirs.end <= ours.start || ours.end <= theirs.start, "memory of its own");
     drop(records);
-    assert_eq!(
-        lease_count_leased_bytes_and_copy_count(client),
-        (0, 0, 0),
-        "the copy holds no lease"
-    );
+    assert_eq!(leases(client), Leases::default(), "the copy holds no lease");
     owned
 }
 
@@ -63,14 +65,8 @@ fn assert_copy_releases_leases(client: &Client, sent: &[u8]) -> Records {
 #[test]
 fn copying_records_releases_their_leases_and_keeps_the_bytes() {
     let dir = fresh_dir("views_copied");
-    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    for tag in 0..20 {
-        client
-            .append(PARTITION, tagged_batch(tag, 3, 3_000), Ack::Written)
-            .wait()
-            .expect("it fits");
-    }
-    let records = client.poll(PARTITION, Poll::first()).wait().expect("nothing is damaged");
+    let (engine, client) = open_with_batches(&dir);
+    let records = polled(&client, PARTITION, Poll::first());
     let sent = concatenated_bytes(&records);
     let stored = verified_batches(&records);
     assert_eq!((stored.len(), stored.concat() == sent), (20, true));
@@ -92,46 +88,27 @@ fn copying_records_releases_their_leases_and_keeps_the_bytes() {
 #[test]
 fn polls_return_copies_while_the_lease_budget_is_exhausted() {
     let dir = fresh_dir("views_budget");
-    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    for tag in 0..20 {
-        client
-            .append(PARTITION, tagged_batch(tag, 3, 3_000), Ack::Written)
-            .wait()
-            .expect("it fits");
-    }
-    engine.close_blocking().expect("nothing is wrong");
+    open_with_batches(&dir).0.close_blocking().expect("nothing is wrong");
     let few = Limits { leases: 2, ..small_limits() };
-    let engine = builder(&dir, 1).limits(few).open().expect("it was closed");
-    let client = engine.client();
-    let poll =
-        || client.poll(PARTITION, Poll::first().max_messages(3)).wait().expect("it is served");
+    let (engine, client) = open_engine(builder(&dir, 1).limits(few));
+    let poll = || polled(&client, PARTITION, Poll::first().max_messages(3));
     let mut kept = vec![poll()];
     let one = concatenated_bytes(&kept[0]);
-    while lease_count_leased_bytes_and_copy_count(&client).2 == 0 {
+    while leases(&client).copied == 0 {
         assert!(kept.len() < 4, "two leases are all there are");
         kept.push(poll());
     }
-    let out = lease_count_leased_bytes_and_copy_count(&client);
-    assert_eq!(out.0, 2, "the limit");
+    let out = leases(&client);
+    assert_eq!(out.count, 2, "the limit");
     kept.push(poll());
-    let more = lease_count_leased_bytes_and_copy_count(&client);
-    assert!((more.0, more.1) == (out.0, out.1) && more.2 > out.2, "{more:?} after {out:?}");
+    let more = leases(&client);
+    assert!(more == Leases { copied: more.copied, ..out } && more.copied > out.copied, "{more:?}");
     assert!(kept.iter().all(|records| concatenated_bytes(records) == one), "a copy or not");
     drop(kept);
-    until(
-        "the leases come back",
-        || lease_count_leased_bytes_and_copy_count(&client),
-        |(leases, ..)| *leases == 0,
-    );
+    until("the leases come back", || leases(&client), |leases| leases.count == 0);
     let view = poll();
-    assert_eq!(
-        (
-            lease_count_leased_bytes_and_copy_count(&client).0 > 0,
-            lease_count_leased_bytes_and_copy_count(&client).2
-        ),
-        (true, more.2),
-        "lent again"
-    );
+    let again = leases(&client);
+    assert!(again.count > 0 && again.copied == more.copied, "lent again: {again:?}");
     drop(view);
     engine.close_blocking().expect("nothing is wrong");
 }

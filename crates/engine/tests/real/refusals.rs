@@ -6,7 +6,7 @@ use corelog::internal::{CatalogItem, FormatError};
 use corelog::{Ack, PartitionId, Poll, TopicConfig};
 use corelog_format::checksum::xxh3;
 
-use crate::support::{PARTITION, fresh_dir, open_with_topic, poll_to_end, tagged_batch};
+use crate::support::*;
 
 /// Recomputes a batch's checksums, so that validation reaches the checks that follow them.
 fn recompute_checksums(bytes: &mut [u8]) {
@@ -83,7 +83,7 @@ fn a_malformed_batch_is_refused_with_its_field_and_byte_position() {
         .append(PARTITION, tagged_batch(1, 3, 50), Ack::Written)
         .wait()
         .expect("the engine lives on");
-    assert_eq!(poll_to_end(&client, PARTITION, 0, 1 << 20).len(), 1);
+    assert_eq!(read_all(&client, PARTITION).len(), 1);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -98,18 +98,14 @@ fn a_batch_over_64_mib_is_refused_before_its_frames_are_parsed() {
     let error = client.append(PARTITION, bytes, Ack::Written).wait().expect_err("it is too long");
     let text = error.to_string();
     assert!(text.contains("batch_length") && text.contains("67108864"), "{text}");
-    client
-        .append(PARTITION, tagged_batch(1, 1, 1), Ack::Written)
-        .wait()
-        .expect("the engine lives on");
+    append_one(&client, PARTITION, 1, 1, Ack::Written);
     engine.close_blocking().expect("nothing is wrong");
 }
 
 #[test]
 fn errors_for_unknown_partitions_name_the_partition() {
     let dir = fresh_dir("unknown_places");
-    let (engine, client) =
-        open_with_topic(&dir, 2, TopicConfig { partitions: 2, ..Default::default() });
+    let (engine, client) = open_with_topic(&dir, 2, default_partitions(2));
     for unknown in [
         PartitionId::new(0, 0, 2),
         PartitionId::new(0, 1, 0),
@@ -124,10 +120,7 @@ fn errors_for_unknown_partitions_name_the_partition() {
         let error = client.flush(unknown, Ack::Durable).wait().unwrap_err();
         assert!(matches!(error, AppendError::UnknownPartition(id) if id == unknown), "{error}");
     }
-    client
-        .append(PARTITION, tagged_batch(1, 1, 1), Ack::Written)
-        .wait()
-        .expect("the engine lives on");
+    append_one(&client, PARTITION, 1, 1, Ack::Written);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -156,7 +149,7 @@ fn invalid_topics_are_refused_and_create_no_directory() {
     let error = catalog.create_topic(1, "t", config()).wait().unwrap_err();
     assert!(matches!(error, ChangeError::Unknown { what: CatalogItem::Stream, .. }), "{error}");
     engine.close_blocking().expect("nothing is wrong");
-    let topics = crate::support::file_names(&dir.join("streams/0/topics"), "");
+    let topics = file_names(&dir.join("streams/0/topics"), "");
     assert_eq!(topics, ["0"]);
-    assert_eq!(crate::support::file_names(&dir.join("streams"), ""), ["0"]);
+    assert_eq!(file_names(&dir.join("streams"), ""), ["0"]);
 }

@@ -13,20 +13,14 @@ use corelog_testkit::wait::until;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::journal_support::{
-    AckedBatches, copy_as_crash_image, first_partitions, journaled_builder, nth_partition,
-    open_engine, open_with_partitions, sum_journal_statistic,
+    AckedBatches, copy_as_crash_image, first_partitions, journaled_builder, open_with_partitions,
+    sum_journal_statistic,
 };
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, create_topic, file_names, fresh_dir,
-    open_with_topic, partition_dir, poll_to_end, reopen_and_assert_clean_shutdown,
-    rerun_test_in_child_process, small_limits, small_segments_config, tagged_batch,
-};
+use crate::support::*;
 
 /// The batch is too large for the journal, so it goes to its segment.
 fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64) -> SentBatch {
-    let bytes = tagged_batch(tag, 1, 66_000);
-    let appended = client.append(id, bytes.clone(), Ack::Durable).wait().expect("it fits");
-    SentBatch { bytes, acknowledgement: appended }
+    send_batch(client, id, tagged_batch(tag, 1, 66_000), Ack::Durable)
 }
 
 /// A segment and its index are removed while the engine runs. Whether or not the engine has them
@@ -40,8 +34,8 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     let open = || builder(&dir, 1).limits(limits.clone()).open().expect("it opens");
     let engine = open();
     let client = engine.client();
-    create_topic(&client, TopicConfig { partitions: 2, ..small_segments_config() });
-    let neighbour = PartitionId { partition: 1, ..PARTITION };
+    create_topic(&client, small_partitions(2));
+    let neighbour = nth_partition(1);
     let mut sent: Vec<_> =
         (0..100).map(|tag| append_tagged_batch(&client, PARTITION, tag)).collect();
     let beside: Vec<_> = (0..40).map(|tag| append_tagged_batch(&client, neighbour, tag)).collect();
@@ -76,7 +70,7 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     // A handle that is still open can serve the removed file once more.
     assert!(refused >= missing && served >= 2 * (100 - missing), "{served} and {refused}");
     sent.extend((100..140).map(|tag| append_tagged_batch(&client, PARTITION, tag)));
-    assert_same_batches(neighbour, &beside, &poll_to_end(&client, neighbour, 0, 1 << 20));
+    assert_stored(&client, neighbour, &beside);
     client.delete_segments(PARTITION, 1).wait().expect("the oldest one is there");
     let closed = engine.close_blocking();
     closed.expect("a sealed segment is not needed to close");
@@ -97,7 +91,7 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     );
     // Deleting segments works across the gap.
     client.delete_segments(PARTITION, 2).wait().expect("nothing is wrong");
-    let first = client.poll(PARTITION, Poll::first()).wait().expect("it is served").first_offset();
+    let first = polled(&client, PARTITION, Poll::first()).first_offset();
     assert!(first >= Some(resume_at), "{first:?}");
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
@@ -111,23 +105,20 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
 fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
     for how in ["purge", "delete"] {
         let dir = fresh_dir(&format!("beyond_repair_{how}"));
-        let engine = builder(&dir, 1).open().expect("a fresh directory opens");
-        let client = engine.client();
-        create_topic(&client, TopicConfig { partitions: 2, ..small_segments_config() });
-        let whole = PartitionId { partition: 1, ..PARTITION };
+        let (engine, client) = open_with_topic(&dir, 1, small_partitions(2));
+        let whole = nth_partition(1);
         let sent = [append_tagged_batch(&client, whole, 1)];
         append_tagged_batch(&client, PARTITION, 2);
         engine.close_blocking().expect("nothing is wrong");
         // Make the partition completely unreadable: its log becomes a non-empty directory.
-        let log = partition_dir(&dir, PARTITION).join("00000000000000000000.log");
+        let log = segment_path(&dir, PARTITION, 0);
         fs::remove_file(&log).expect("it is there");
         fs::create_dir_all(log.join("nested")).expect("the target is writable");
         let manifest = partition_dir(&dir, PARTITION).join("manifest");
         fs::remove_file(&manifest).expect("it is there");
         fs::create_dir(&manifest).expect("the target is writable");
 
-        let engine = builder(&dir, 1).open().expect("one partition never stops the engine");
-        let client = engine.client();
+        let (engine, client) = open_engine(builder(&dir, 1));
         let [(id, Err(why))] = &engine.opened().not_clean[..] else {
             panic!("{:?}", engine.opened());
         };
@@ -139,7 +130,7 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
             Some(PARTITION),
             "the catalog still has it"
         );
-        assert_same_batches(whole, &sent, &poll_to_end(&client, whole, 0, 1 << 20));
+        assert_stored(&client, whole, &sent);
 
         match how {
             "purge" => client.catalog().purge_topic(0, 0).wait().map(drop),
@@ -154,7 +145,7 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
         engine.close_blocking().expect("nothing is wrong");
         let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
         sent.push(append_tagged_batch(&client, PARTITION, 4));
-        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+        assert_stored(&client, PARTITION, &sent);
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -181,7 +172,7 @@ fn a_poll_by_timestamp_reports_the_first_of_two_emptied_segments_as_corrupt() {
 const EXPECTED_ERROR_ADVICE: &str = "move the original back";
 
 fn first_segment_path(dir: &Path, id: PartitionId) -> PathBuf {
-    partition_dir(dir, id).join(format!("{:020}.log", 0))
+    segment_path(dir, id, 0)
 }
 
 /// Waits until exactly the `expected` partitions of a single shard report removed files.
@@ -242,7 +233,7 @@ fn a_data_directory_that_is_moved_back_loses_nothing() {
     sent.extend((20..40).map(|tag| append_tagged_batch(&client, PARTITION, tag)));
     engine.close_blocking().unwrap();
     let (_engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+    assert_stored(&client, PARTITION, &sent);
 }
 
 #[test]
@@ -296,11 +287,7 @@ fn journaled_batches_reach_their_segments_even_if_the_journal_file_is_removed() 
 
 #[test]
 fn reopening_a_partition_does_not_replace_a_removed_log_with_an_empty_one() {
-    let name =
-        "removed_files::reopening_a_partition_does_not_replace_a_removed_log_with_an_empty_one";
-    let Some(dir) =
-        rerun_test_in_child_process(name, &["sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh"])
-    else {
+    let Some(dir) = rerun_in_child(&["sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh"]) else {
         return;
     };
     let data = dir.join("data");
@@ -322,5 +309,5 @@ fn reopening_a_partition_does_not_replace_a_removed_log_with_an_empty_one() {
     client.reopen_partition(PARTITION).wait().unwrap();
     // The append that failed may have been stored too.
     assert!(append_tagged_batch(&client, PARTITION, 2).acknowledgement.base_offset > 0);
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20)[..1]);
+    assert_same_batches(PARTITION, &sent, &read_all(&client, PARTITION)[..1]);
 }

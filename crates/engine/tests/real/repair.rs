@@ -1,7 +1,6 @@
 //! The scrubber, and repair from another engine's log.
 
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
+use std::fs::{self};
 use std::pin::Pin;
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -12,20 +11,14 @@ use corelog::internal::ScrubStatus;
 use corelog::repair::{ScrubOptions, Scrubber, find_losses};
 use corelog::streams::Catalog;
 use corelog::{Ack, Client, Poll};
-use corelog_format::segment_file_name;
 use corelog_storage::{RepairSource, SourceError};
 use corelog_testkit::wait::until;
 
-use crate::support::{
-    PARTITION, fresh_dir, open_with_topic, partition_dir, poll_to_end,
-    reopen_and_assert_clean_shutdown, small_segments_config, tagged_batch,
-};
+use crate::support::*;
 
 fn append_and_read_back(client: &Client) -> Vec<Vec<u8>> {
-    for tag in 0..30 {
-        client.append(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).wait().unwrap();
-    }
-    poll_to_end(client, PARTITION, 0, 1 << 20)
+    append_each(client, PARTITION, 0..30, 300_000, Ack::Written);
+    read_all(client, PARTITION)
 }
 
 #[track_caller]
@@ -45,17 +38,10 @@ fn two_logs_repair_each_other_and_fail_where_both_are_damaged() {
         engines[1].1.log(PARTITION).append_stamped(batch.clone(), Ack::Written).wait().unwrap();
     }
     drop(engines);
-    let path = |copy: usize, segment| {
-        partition_dir(&dirs[copy], PARTITION).join(segment_file_name(segment))
-    };
+    let path = |copy: usize, segment| segment_path(&dirs[copy], PARTITION, segment);
     let sound = fs::read(path(0, 0)).unwrap();
     for (copy, segment, at) in [(0, 0, 1_000), (1, 0, 400_000), (0, 8, 1_000), (1, 8, 1_000)] {
-        File::options()
-            .write(true)
-            .open(path(copy, segment))
-            .unwrap()
-            .write_all_at(b"damage", at)
-            .unwrap();
+        overwrite(&path(copy, segment), at, b"damage");
     }
     let engines = dirs.each_ref().map(|dir| reopen_and_assert_clean_shutdown(dir, 1));
     for (copy, (_, client)) in engines.iter().enumerate() {
@@ -66,14 +52,8 @@ fn two_logs_repair_each_other_and_fail_where_both_are_damaged() {
         let report = Scrubber::start(client, ScrubOptions::default()).unwrap().scrub_now().unwrap();
         assert_eq!(report.damaged - report.repaired, 1);
         assert!(fs::read(path(copy, 0)).unwrap() == sound);
-        assert!(
-            client
-                .poll(PARTITION, Poll::offset(8))
-                .wait()
-                .unwrap_err()
-                .to_string()
-                .contains("damaged")
-        );
+        let error = client.poll(PARTITION, Poll::offset(8)).wait().unwrap_err();
+        assert!(error.to_string().contains("damaged"), "{error}");
     }
 }
 
@@ -131,9 +111,8 @@ fn scrubs_and_loss_scans_report_no_damage_for_a_topic_deleted_or_purged_meanwhil
     for (purges, scrubs) in [(true, false), (true, true), (false, false), (false, true)] {
         let dir = fresh_dir(&format!("check-deleted-{purges}-{scrubs}"));
         let (_engine, client) = open_with_topic(&dir, 1, small_segments_config());
-        client.append(PARTITION, tagged_batch(0, 1, 300_000), Ack::Durable).wait().unwrap();
-        let path = partition_dir(&dir, PARTITION).join(segment_file_name(0));
-        File::options().write(true).open(path).unwrap().write_all_at(b"damage", 1_000).unwrap();
+        append_one(&client, PARTITION, 0, 300_000, Ack::Durable);
+        overwrite(&segment_path(&dir, PARTITION, 0), 1_000, b"damage");
         let (reads, read) = mpsc::channel();
         let catalog = client.catalog();
         let before = catalog.export();

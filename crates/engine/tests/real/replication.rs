@@ -23,15 +23,11 @@ pub(crate) fn leader_batch_at(term: u64, offset: u64) -> Vec<u8> {
 
 /// Opens a replica that holds the batches of term 0 up to offset `end`.
 pub(crate) fn open_replica(dir: &Path, end: u64) -> (Engine, Client) {
-    let engine = builder(dir, 1).replica(true).open().unwrap();
-    let client = engine.client();
-    create_topic(&client, small_segments_config());
+    let (engine, client) =
+        open_and_create_topic(builder(dir, 1).replica(true), small_segments_config());
+    let log = client.log(PARTITION);
     for offset in 0..end {
-        client
-            .log(PARTITION)
-            .append_stamped(leader_batch_at(0, offset), Ack::Durable)
-            .wait()
-            .unwrap();
+        log.append_stamped(leader_batch_at(0, offset), Ack::Durable).wait().unwrap();
     }
     (engine, client)
 }
@@ -51,9 +47,7 @@ fn the_mirror_example_writes_identical_segment_files_and_repeats_the_sources_tri
     assert_eq!(segment_files(&copy).len(), 2);
     assert!(segment_files(&source) == segment_files(&copy));
     let (engine, client) = reopen_and_assert_clean_shutdown(&source, 1);
-    for tag in 0..12 {
-        client.append(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).wait().unwrap();
-    }
+    append_each(&client, PARTITION, 0..12, 300_000, Ack::Written);
     let start = client.trim_to(PARTITION, 110).wait().unwrap().start;
     assert!((101..=110).contains(&start), "{start}");
     engine.close_blocking().unwrap();
@@ -95,14 +89,12 @@ fn requests_keep_their_order_across_a_truncation() {
 #[test]
 fn an_engine_that_is_not_a_replica_refuses_to_truncate_visible_messages() {
     let (_engine, client) = open_with_topic(&fresh_dir("ordinary_cut"), 1, small_segments_config());
-    for tag in 0..2 {
-        client.append(PARTITION, tagged_batch(tag, 1, 10), Ack::Written).wait().unwrap();
-    }
+    append_each(&client, PARTITION, 0..2, 10, Ack::Written);
     let log = client.log(PARTITION);
     for refused in [log.truncate_to(1), log.reset_to(1)] {
         assert!(refused.wait().unwrap_err().to_string().contains("below the visible end, 2"));
     }
     assert_eq!(log.reset_to(50).wait().unwrap().start, 50);
-    let appended = client.append(PARTITION, tagged_batch(2, 1, 10), Ack::Written).wait().unwrap();
+    let appended = append_one(&client, PARTITION, 2, 10, Ack::Written);
     assert_eq!(appended.base_offset, 50);
 }

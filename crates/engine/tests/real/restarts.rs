@@ -1,22 +1,17 @@
 //! Stopping and restarting an engine: after a close, a drop, damage or replaced directories.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog::error::{AppendError, ChangeError, OpenError, PollError};
 use corelog::internal::{CloseError, ControlError, LockError, RunError};
-use corelog::{Ack, Engine, PartitionId, Poll, TopicConfig};
+use corelog::{Ack, Engine, Poll, TopicConfig};
 use corelog_format::{ClockRecord, SLOT_LEN};
 use corelog_testkit::wait::{WAIT_TIMEOUT, poll_with_timeout};
 
-use crate::callers::block_on;
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, fresh_dir, open_and_adopt_segments,
-    open_with_topic, partition_dir, poll_to_end, reopen_and_assert_clean_shutdown,
-    small_segments_config, tagged_batch,
-};
+use crate::support::*;
+use futures_lite::future::block_on;
 
 const HOUR_US: u64 = 3_600_000_000;
 
@@ -26,9 +21,21 @@ fn now_us() -> u64 {
 }
 
 fn append_tagged_batch(client: &corelog::Client, tag: u64) -> SentBatch {
-    let bytes = tagged_batch(tag, 2, 3_000);
-    let appended = client.append(PARTITION, bytes.clone(), Ack::Written).wait().expect("it fits");
-    SentBatch { bytes, acknowledgement: appended }
+    send_batch(client, PARTITION, tagged_batch(tag, 2, 3_000), Ack::Written)
+}
+
+/// Appends one batch, and closes the engine.
+fn append_and_close((engine, client): (Engine, corelog::Client), tag: u64) -> corelog::Appended {
+    let appended = append_tagged_batch(&client, tag).acknowledgement;
+    engine.close_blocking().expect("nothing is wrong");
+    appended
+}
+
+/// Stores an upper bound on timestamps that is an hour from now, and returns it.
+fn store_future_timestamp_bound(dir: &std::path::Path) -> u64 {
+    let record = ClockRecord { sequence: 1 << 40, ceiling_us: now_us() + HOUR_US };
+    fs::write(dir.join("clock"), record.encode()).expect("it can be written");
+    record.ceiling_us
 }
 
 #[test]
@@ -46,7 +53,7 @@ fn dropping_an_engine_without_closing_it_loses_no_written_batch() {
         assert!(matches!(gone, Err(AppendError::Closed)), "{gone:?}");
     }
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 2);
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+    assert_stored(&client, PARTITION, &sent);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -55,10 +62,10 @@ fn clients_of_a_closed_engine_get_a_closed_error() {
     let dir = fresh_dir("told_closed");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     append_tagged_batch(&client, 1);
-    let records = client.poll(PARTITION, Poll::first()).wait().expect("it is there");
+    let records = polled(&client, PARTITION, Poll::first());
     block_on(engine.close()).expect("nothing is wrong, and the records may stay out");
     assert_eq!(records.messages(), 2);
-    assert_eq!(crate::support::verified_batches(&records).len(), 1, "and can be read for ever");
+    assert_eq!(verified_batches(&records).len(), 1, "and can be read for ever");
     let append = client.append(PARTITION, tagged_batch(1, 1, 1), Ack::Written).wait();
     assert!(matches!(append, Err(AppendError::Closed)), "{append:?}");
     let poll = client.poll(PARTITION, Poll::first()).wait();
@@ -114,24 +121,19 @@ fn an_engine_dropped_or_closed_on_a_shard_shuts_down_in_the_background() {
             0,
             move |_| async move {
                 let engine = inside.lock().expect("no panic").take().expect("it is open");
-                match how {
-                    "drop" => drop(engine),
-                    "close" => {
-                        let closed = engine.close().await;
-                        assert!(matches!(closed, Err(CloseError::OnShard)), "{closed:?}");
-                    }
-                    _ => {
-                        let closed = engine.close_blocking();
-                        assert!(matches!(closed, Err(CloseError::OnShard)), "{closed:?}");
-                    }
-                }
+                let closed = match how {
+                    "drop" => return drop(engine),
+                    "close" => engine.close().await,
+                    _ => engine.close_blocking(),
+                };
+                assert!(matches!(closed, Err(CloseError::OnShard)), "{closed:?}");
             },
         );
         let ran = block_on(run);
         assert!(matches!(ran, Ok(()) | Err(RunError::Closed)), "{how}: {ran:?}");
     }
     let engine = open_when_unlocked(&dir);
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&engine.client(), PARTITION, 0, 1 << 20));
+    assert_stored(&engine.client(), PARTITION, &sent);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -141,21 +143,11 @@ fn an_engine_dropped_or_closed_on_a_shard_shuts_down_in_the_background() {
 #[test]
 fn the_engine_opens_and_serves_intact_data_despite_damaged_partitions() {
     let dir = fresh_dir("damaged_partition");
-    let config = TopicConfig { partitions: 4, ..small_segments_config() };
-    let (engine, client) = open_with_topic(&dir, 2, config);
-    let id = |partition| PartitionId { partition, ..PARTITION };
-    for partition in 0..4 {
-        for tag in 0..20 {
-            client
-                .append(id(partition), tagged_batch(tag, 1, 5_000), Ack::Written)
-                .wait()
-                .expect("fits");
-        }
-    }
+    let (engine, client) = open_with_topic(&dir, 2, small_partitions(4));
+    let id = nth_partition;
+    (0..4).for_each(|partition| append_each(&client, id(partition), 0..20, 5_000, Ack::Written));
     engine.close_blocking().expect("nothing is wrong");
-    let log = partition_dir(&dir, id(1)).join("00000000000000000000.log");
-    let log = fs::OpenOptions::new().write(true).open(log).expect("it is there");
-    log.write_all_at(&[0xEE; 64], 60_000).expect("it can be written");
+    overwrite(&segment_path(&dir, id(1), 0), 60_000, &[0xEE; 64]);
     let manifest = partition_dir(&dir, id(2)).join("manifest");
     let mut slots = fs::read(&manifest).expect("it is there");
     for slot in slots.chunks_mut(SLOT_LEN) {
@@ -165,7 +157,7 @@ fn the_engine_opens_and_serves_intact_data_despite_damaged_partitions() {
     }
     fs::write(&manifest, slots).expect("it can be written");
 
-    let lost = partition_dir(&dir, id(3)).join("00000000000000000000.log");
+    let lost = segment_path(&dir, id(3), 0);
     fs::remove_file(lost).expect("it is there");
 
     let engine = builder(&dir, 2).open().expect("damage of data is no reason to refuse");
@@ -180,16 +172,15 @@ fn the_engine_opens_and_serves_intact_data_despite_damaged_partitions() {
     assert!(error.contains("version 9") && error.contains("manifest"), "{error}");
 
     let client = engine.client();
-    assert_eq!(poll_to_end(&client, id(0), 0, 1 << 20).len(), 20);
-    client.append(id(0), tagged_batch(1, 1, 10), Ack::Written).wait().expect("it is whole");
-    let records = client.poll(id(1), Poll::first()).wait().expect("up to the damage");
+    assert_eq!(read_all(&client, id(0)).len(), 20);
+    append_one(&client, id(0), 1, 10, Ack::Written);
+    let records = polled(&client, id(1), Poll::first());
     assert!(records.messages() > 5 && records.messages() < 20, "{records:?}");
     let damaged = client.poll(id(1), Poll::offset(records.next_offset())).wait();
     assert!(matches!(damaged, Err(PollError::Storage(_))), "{damaged:?}");
     let refused = client.append(id(2), tagged_batch(1, 1, 10), Ack::Written).wait();
     assert!(matches!(refused, Err(AppendError::PartitionFailed(_))), "{refused:?}");
-    let next =
-        client.append(id(3), tagged_batch(1, 1, 10), Ack::Written).wait().expect("it goes on");
+    let next = append_one(&client, id(3), 1, 10, Ack::Written);
     assert_eq!(next.base_offset, 20, "after the lost offsets");
     engine.close_blocking().expect("what is open closes in order");
 }
@@ -202,9 +193,7 @@ fn a_directory_of_an_earlier_incarnation_is_neither_served_nor_changed() {
     let streams = dir.join("streams");
     let earlier = dir.join("earlier");
     for round in 1..=2 {
-        let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-        append_tagged_batch(&client, round);
-        engine.close_blocking().expect("nothing is wrong");
+        append_and_close(open_with_topic(&dir, 1, TopicConfig::default()), round);
         if round == 1 {
             fs::rename(&streams, &earlier).expect("it is closed");
             fs::remove_file(dir.join("catalog.redb")).expect("it is there");
@@ -216,7 +205,7 @@ fn a_directory_of_an_earlier_incarnation_is_neither_served_nor_changed() {
     assert!(matches!(&engine.opened().not_clean[..], [(PARTITION, Err(_))]));
     engine.client().watermarks(PARTITION).wait().expect_err("it is not served");
     engine.close_blocking().expect("nothing is wrong");
-    let log = fs::read(partition_dir(&dir, PARTITION).join("00000000000000000000.log"));
+    let log = fs::read(segment_path(&dir, PARTITION, 0));
     assert!(log.expect("it stays")[256..] == tagged_batch(1, 2, 3_000)[256..]);
 }
 
@@ -225,12 +214,8 @@ fn a_directory_of_an_earlier_incarnation_is_neither_served_nor_changed() {
 #[test]
 fn partitions_with_swapped_directories_or_manifests_fail_to_open_and_stay_unchanged() {
     let dir = fresh_dir("changed_places");
-    let config = TopicConfig { partitions: 3, ..TopicConfig::default() };
-    let (engine, client) = open_with_topic(&dir, 1, config);
-    append_tagged_batch(&client, 1);
-    engine.close_blocking().expect("nothing is wrong");
-    let [one, two] =
-        [0, 1].map(|partition| partition_dir(&dir, PartitionId { partition, ..PARTITION }));
+    append_and_close(open_with_topic(&dir, 1, default_partitions(3)), 1);
+    let [one, two] = [0, 1].map(|partition| partition_dir(&dir, nth_partition(partition)));
     for below in ["manifest", ""] {
         let swap = || {
             let between = dir.join("between");
@@ -258,9 +243,7 @@ fn partitions_with_swapped_directories_or_manifests_fail_to_open_and_stay_unchan
 #[test]
 fn a_missing_catalog_is_reported_and_not_recreated() {
     let dir = fresh_dir("no_catalog");
-    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    append_tagged_batch(&client, 1);
-    engine.close_blocking().expect("nothing is wrong");
+    append_and_close(open_with_topic(&dir, 1, TopicConfig::default()), 1);
     let catalog = dir.join("catalog.redb");
     let copy = dir.join("copy");
     fs::rename(&catalog, &copy).expect("it is closed");
@@ -278,22 +261,14 @@ fn a_missing_catalog_is_reported_and_not_recreated() {
 #[test]
 fn after_a_crash_timestamps_start_at_the_recorded_upper_bound() {
     let dir = fresh_dir("clock_ceiling");
-    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    let first = append_tagged_batch(&client, 1);
-    assert!(first.acknowledgement.base_timestamp.abs_diff(now_us()) < HOUR_US / 60);
-    engine.close_blocking().expect("nothing is wrong");
-    let ceiling_us = now_us() + HOUR_US;
-    let record = ClockRecord { sequence: 1 << 40, ceiling_us };
-    fs::write(dir.join("clock"), record.encode()).expect("it can be written");
-    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
-    let second = append_tagged_batch(&client, 2);
-    assert!(second.acknowledgement.base_timestamp >= ceiling_us);
-    engine.close_blocking().expect("nothing is wrong");
+    let first = append_and_close(open_with_topic(&dir, 1, TopicConfig::default()), 1);
+    assert!(first.base_timestamp.abs_diff(now_us()) < HOUR_US / 60);
+    let bound_us = store_future_timestamp_bound(&dir);
+    let second = append_and_close(reopen_and_assert_clean_shutdown(&dir, 1), 2);
+    assert!(second.base_timestamp >= bound_us);
     // Timestamps do not go back after a clean close either.
-    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
-    let third = append_tagged_batch(&client, 3);
-    assert!(third.acknowledgement.base_timestamp > second.acknowledgement.base_timestamp);
-    engine.close_blocking().expect("nothing is wrong");
+    let third = append_and_close(reopen_and_assert_clean_shutdown(&dir, 1), 3);
+    assert!(third.base_timestamp > second.base_timestamp);
 }
 
 /// The log has timestamps in the future, and the `clock` file, which stores their upper bound, is
@@ -301,35 +276,20 @@ fn after_a_crash_timestamps_start_at_the_recorded_upper_bound() {
 #[test]
 fn timestamps_keep_increasing_after_stored_timestamps_in_the_future() {
     let dir = fresh_dir("future_stamps");
-    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    append_tagged_batch(&client, 0);
-    engine.close_blocking().expect("nothing is wrong");
-    let record = ClockRecord { sequence: 1 << 40, ceiling_us: now_us() + HOUR_US };
-    fs::write(dir.join("clock"), record.encode()).expect("it can be written");
-    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
-    let ahead = append_tagged_batch(&client, 1);
-    engine.close_blocking().expect("nothing is wrong");
+    append_and_close(open_with_topic(&dir, 1, TopicConfig::default()), 0);
+    store_future_timestamp_bound(&dir);
+    let ahead = append_and_close(reopen_and_assert_clean_shutdown(&dir, 1), 1);
 
     fs::remove_file(dir.join("clock")).expect("it is there");
-    let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
-    let later = append_tagged_batch(&client, 2);
-    assert!(
-        later.acknowledgement.base_timestamp > ahead.acknowledgement.base_timestamp,
-        "the clock was lost"
-    );
-    engine.close_blocking().expect("nothing is wrong");
+    let later = append_and_close(reopen_and_assert_clean_shutdown(&dir, 1), 2);
+    assert!(later.base_timestamp > ahead.base_timestamp, "the clock was lost");
 
     // Timestamps also keep increasing if a new topic takes over the segment, with no `clock` file,
     // catalog or manifest left.
     for file in ["catalog.redb", "streams/0/topics/0/partitions/0/manifest"] {
         fs::remove_file(dir.join(file)).expect("it is there");
     }
-    let (engine, client) = open_and_adopt_segments(&dir);
-    let adopted = append_tagged_batch(&client, 3);
-    assert!(
-        adopted.acknowledgement.base_timestamp > later.acknowledgement.base_timestamp,
-        "it was adopted"
-    );
-    assert_eq!(adopted.acknowledgement.base_offset, 6);
-    engine.close_blocking().expect("nothing is wrong");
+    let adopted = append_and_close(open_and_adopt_segments(&dir), 3);
+    assert!(adopted.base_timestamp > later.base_timestamp, "it was adopted");
+    assert_eq!(adopted.base_offset, 6);
 }

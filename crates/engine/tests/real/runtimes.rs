@@ -1,11 +1,9 @@
 //! Opening one directory with each runtime in turn, and choosing a runtime when io_uring is denied.
 
 use corelog::machine::Runtime;
-use corelog::{Ack, PartitionId, TopicConfig};
+use corelog::{Ack, PartitionId};
 
-use crate::support::{
-    SentBatch, assert_same_batches, builder, create_topic, fresh_dir, poll_to_end, tagged_batch,
-};
+use crate::support::*;
 
 /// Each runtime serves the other runtimes' data byte for byte, appends to it and closes it. The
 /// engine reports which runtime it uses.
@@ -23,12 +21,7 @@ fn all_runtimes_can_open_the_same_directory_in_turn() {
         assert_eq!(client.stats().wait().expect("it is open").runtime, runtime);
         if turn == 0 {
             // Small segments, so that every runtime rolls some.
-            let config = TopicConfig {
-                partitions: ids.len() as u32,
-                segment_bytes: 1 << 20,
-                ..TopicConfig::default()
-            };
-            create_topic(&client, config);
+            create_topic(&client, small_partitions(ids.len() as u32));
         }
         for (id, sent) in ids.iter().zip(&mut sent) {
             assert_same_batches(*id, sent, &poll_to_end(&client, *id, 0, 300_000));
@@ -37,8 +30,7 @@ fn all_runtimes_can_open_the_same_directory_in_turn() {
                 let bytes =
                     tagged_batch(turn * 1_000 + number, 1 + number as u32 % 5, 100 << (number % 9));
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][number as usize % 3];
-                let appended = client.append(*id, bytes.clone(), ack).wait().expect("it fits");
-                sent.push(SentBatch { bytes, acknowledgement: appended });
+                sent.push(send_batch(&client, *id, bytes, ack));
             }
             // This reads both from the tail buffer and from files.
             assert_same_batches(*id, sent, &poll_to_end(&client, *id, 0, 300_000));
@@ -67,7 +59,7 @@ fn if_io_uring_is_denied_only_automatic_runtime_selection_falls_back_to_epoll() 
 
 #[test]
 fn shard_code_that_uses_glommio_is_told_to_name_that_runtime() {
-    let dir = crate::support::fresh_dir("runtimes_default");
+    let dir = fresh_dir("runtimes_default");
     let engine = corelog::Engine::builder(dir).shards(1).open().unwrap();
     assert_eq!(engine.opened().runtime, Runtime::Ring);
     let job = engine.run_on_shard(0, |_| glommio::spawn_local(async {}));

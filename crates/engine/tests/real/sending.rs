@@ -5,17 +5,13 @@ use std::thread;
 
 use corelog::error::AppendError;
 use corelog::internal::RunError;
-use corelog::{Ack, Engine, Limits, PartitionId, TopicConfig};
+use corelog::{Ack, Engine, Limits};
 use futures_lite::future::{block_on, poll_once, zip};
 
-use crate::support::{
-    PARTITION, builder, create_topic, fresh_dir, small_limits, small_segments_config, tagged_batch,
-};
+use crate::support::*;
 
 fn open_engine(name: &str, limits: Limits) -> Engine {
-    let engine = builder(&fresh_dir(name), 2).limits(limits).open().unwrap();
-    create_topic(&engine.client(), TopicConfig { partitions: 4, ..small_segments_config() });
-    engine
+    open_and_create_topic(builder(&fresh_dir(name), 2).limits(limits), small_partitions(4)).0
 }
 
 #[test]
@@ -29,8 +25,8 @@ fn sends_keep_their_order_whichever_in_flight_limit_is_reached() {
         let clients = [engine.client(), engine.client()];
         thread::scope(|scope| {
             for partition in 0..4 {
-                let mut producer = clients[partition as usize / 3]
-                    .producer(PartitionId { partition, ..PARTITION });
+                let mut producer =
+                    clients[partition as usize / 3].producer(nth_partition(partition));
                 scope.spawn(move || {
                     let send =
                         |_| producer.send(tagged_batch(0, 1, 9), Ack::Written).wait().unwrap();

@@ -1,59 +1,37 @@
 //! Many partitions on many shards, on few CPUs, and with a different shard count after a restart.
 
-use std::collections::HashMap;
-
 use corelog::error::OpenError;
 use corelog::{Ack, Client, PartitionId, TopicConfig};
 
 use crate::chosen;
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, file_names, fresh_dir, open_with_topic,
-    partition_dir, poll_to_end, reopen_and_assert_clean_shutdown, small_limits,
-    small_segments_config, tagged_batch,
-};
-
-type SentBatchesByPartition = HashMap<PartitionId, Vec<SentBatch>>;
+use crate::journal_support::{AckedBatches, first_partitions};
+use crate::support::*;
 
 /// Appends three rounds of batches to every partition, with several in flight at once.
-fn append_to_all(client: &Client, ids: &[PartitionId], all: &mut SentBatchesByPartition) {
+fn append_to_all(client: &Client, ids: &[PartitionId], all: &mut AckedBatches) {
     for round in 0..3 {
-        let calls: Vec<_> = ids
-            .iter()
-            .map(|id| {
-                let tag = u64::from(id.topic) << 32 | u64::from(id.partition) << 8 | round;
-                let bytes = tagged_batch(tag, 1 + id.partition % 3, 700);
-                (*id, bytes.clone(), client.append(*id, bytes, Ack::Written))
-            })
-            .collect();
-        for (id, bytes, call) in calls {
-            let appended = call.wait().expect("it fits");
-            all.entry(id).or_default().push(SentBatch { bytes, acknowledgement: appended });
-        }
-    }
-}
-
-fn assert_all_stored(client: &Client, all: &SentBatchesByPartition) {
-    for (id, sent) in all {
-        assert_same_batches(*id, sent, &poll_to_end(client, *id, 0, 1 << 20));
+        let batch = |id: &PartitionId| {
+            let tag = u64::from(id.topic) << 32 | u64::from(id.partition) << 8 | round;
+            (*id, tagged_batch(tag, 1 + id.partition % 3, 700))
+        };
+        all.append_at_once(client, ids.iter().map(batch), Ack::Written);
     }
 }
 
 #[test]
 fn partitions_are_independent_and_any_number_of_shards_opens_them() {
     // In a process of its own, because 16 shards need many descriptors.
-    let name = "shards::partitions_are_independent_and_any_number_of_shards_opens_them";
-    let Some(dir) = crate::support::rerun_test_in_child_process(name, &[]) else { return };
-    let (engine, client) =
-        open_with_topic(&dir, 3, TopicConfig { partitions: 40, ..Default::default() });
+    let Some(dir) = rerun_in_child(&[]) else { return };
+    let (engine, client) = open_with_topic(&dir, 3, default_partitions(40));
     let more = TopicConfig { partitions: 5, enforce_fsync: true, ..TopicConfig::default() };
-    crate::support::create_topic(&client, more);
+    create_topic(&client, more);
     let ids: Vec<_> = (0..40)
-        .map(|partition| PartitionId { partition, ..PARTITION })
+        .map(nth_partition)
         .chain((0..5).map(|partition| PartitionId::new(0, 1, partition)))
         .collect();
-    let mut all = SentBatchesByPartition::new();
+    let mut all = AckedBatches::default();
     append_to_all(&client, &ids, &mut all);
-    assert_all_stored(&client, &all);
+    all.assert_stored(&client);
     let stats = client.stats().wait().expect("it is open");
     let owned: Vec<_> = stats.shards.iter().map(|shard| shard.partitions.len()).collect();
     assert_eq!(owned.iter().sum::<usize>(), 45);
@@ -63,9 +41,9 @@ fn partitions_are_independent_and_any_number_of_shards_opens_them() {
     for shards in [1, 2, 5, 16] {
         let (engine, client) = reopen_and_assert_clean_shutdown(&dir, shards);
         assert_eq!((engine.shards(), engine.opened().partitions), (shards, 45));
-        assert_all_stored(&client, &all);
+        all.assert_stored(&client);
         append_to_all(&client, &ids, &mut all);
-        assert_all_stored(&client, &all);
+        all.assert_stored(&client);
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -76,52 +54,34 @@ fn partitions_are_independent_and_any_number_of_shards_opens_them() {
 fn concurrently_written_partitions_on_one_shard_keep_their_own_batches() {
     const PARTITIONS: u32 = 8;
     let dir = fresh_dir("eight_under_load");
-    let config = TopicConfig { partitions: PARTITIONS, ..small_segments_config() };
-    let (engine, client) = open_with_topic(&dir, 1, config);
+    let (engine, client) = open_with_topic(&dir, 1, small_partitions(PARTITIONS));
     let append_all = |id: PartitionId| {
-        let append = |tag: u64| {
-            let bytes =
-                tagged_batch(u64::from(id.partition) << 32 | tag, 1, 3_000 + tag as usize * 61);
-            (bytes.clone(), client.append(id, bytes, Ack::Appended))
+        let batch = |tag: u64| {
+            let len = 3_000 + tag as usize * 61;
+            (id, tagged_batch(u64::from(id.partition) << 32 | tag, 1, len))
         };
-        let mut sent = Vec::new();
-        for tags in (0..600).collect::<Vec<u64>>().chunks(20) {
-            let calls: Vec<_> = tags.iter().map(|tag| append(*tag)).collect();
-            for (bytes, call) in calls {
-                sent.push(SentBatch { bytes, acknowledgement: call.wait().expect("it fits") });
-            }
+        let mut sent = AckedBatches::default();
+        for first in (0..600).step_by(20) {
+            sent.append_at_once(&client, (first..first + 20).map(batch), Ack::Appended);
         }
-        (id, sent)
+        sent.0
     };
-    let ids = (0..PARTITIONS).map(|partition| PartitionId { partition, ..PARTITION });
-    let all: SentBatchesByPartition = std::thread::scope(|scope| {
+    let ids = (0..PARTITIONS).map(nth_partition);
+    let all = std::thread::scope(|scope| {
         let threads: Vec<_> = ids.map(|id| scope.spawn(move || append_all(id))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
+        AckedBatches(threads.into_iter().flat_map(|it| it.join().expect("no panic")).collect())
     });
-    assert_all_stored(&client, &all);
+    all.assert_stored(&client);
     engine.close_blocking().expect("nothing is wrong");
-    for (id, sent) in &all {
-        let partition = partition_dir(&dir, *id);
-        let logs = file_names(&partition, ".log");
-        assert!(logs.len() > 5, "{logs:?}");
-        let mut found = Vec::new();
-        for log in logs {
-            let bytes = std::fs::read(partition.join(&log)).expect("it can be read");
-            let expect = corelog_format::Expect {
-                partition_id: Some(u64::from(id.partition)),
-                next_offset: Some(found.len() as u64),
-                ..corelog_format::Expect::default()
-            };
-            for step in corelog_format::scan(&bytes, 0, expect) {
-                match step {
-                    corelog_format::Step::Batch { batch, .. } => found.push(batch.bytes().to_vec()),
-                    corelog_format::Step::End { at } => assert_eq!(at, bytes.len() as u64),
-                    other => panic!("{id}: {log}: {other:?}"),
-                }
-            }
-        }
-        assert_same_batches(*id, sent, &found);
+    for (id, sent) in &all.0 {
+        assert!(segment_count(&dir, *id) > 5, "{id}");
+        assert_same_batches(*id, sent, &batches_in_closed_segments(&dir, *id));
     }
+}
+
+fn own_cpus() -> Vec<usize> {
+    let set = rustix::thread::sched_getaffinity(None).expect("it can be read");
+    (0..rustix::thread::CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect()
 }
 
 /// Runs `test` on a thread that is restricted to one CPU. The threads that it starts inherit the
@@ -129,9 +89,7 @@ fn concurrently_written_partitions_on_one_shard_keep_their_own_batches() {
 fn run_on_one_cpu(test: impl FnOnce() + Send) {
     std::thread::scope(|scope| {
         let run = || {
-            let allowed = rustix::thread::sched_getaffinity(None).expect("it can be asked");
-            let cpus = 0..rustix::thread::CpuSet::MAX_CPU;
-            let last = { cpus }.rfind(|cpu| allowed.is_set(*cpu)).expect("at least one");
+            let last = own_cpus().pop().expect("at least one");
             let mut one = rustix::thread::CpuSet::new();
             one.set(last);
             rustix::thread::sched_setaffinity(None, &one).expect("a part of what is allowed");
@@ -146,8 +104,8 @@ fn run_on_one_cpu(test: impl FnOnce() + Send) {
 fn an_engine_with_one_or_several_shards_works_on_a_single_cpu() {
     run_on_one_cpu(|| {
         let dir = fresh_dir("one_cpu");
-        let ids: Vec<_> = (0..4).map(|partition| PartitionId { partition, ..PARTITION }).collect();
-        let mut all = SentBatchesByPartition::new();
+        let ids: Vec<_> = first_partitions(4);
+        let mut all = AckedBatches::default();
         for (number, shards) in [Some(1), Some(2), None].into_iter().enumerate() {
             let builder = corelog::Engine::builder(&dir).runtime(chosen::runtime_under_test());
             let mut builder = builder.limits(small_limits());
@@ -159,11 +117,11 @@ fn an_engine_with_one_or_several_shards_works_on_a_single_cpu() {
             assert!(engine.opened().shards.iter().all(|(cpu, _)| cpu.is_none()), "unpinned");
             let client = engine.client();
             if number == 0 {
-                let config = TopicConfig { partitions: 4, ..TopicConfig::default() };
-                crate::support::create_topic(&client, config);
+                let config = default_partitions(4);
+                create_topic(&client, config);
             }
             append_to_all(&client, &ids, &mut all);
-            assert_all_stored(&client, &all);
+            all.assert_stored(&client);
             engine.close_blocking().expect("nothing is wrong");
         }
     });
@@ -172,10 +130,6 @@ fn an_engine_with_one_or_several_shards_works_on_a_single_cpu() {
 /// `isolcpus` keeps the isolated CPUs out of every inherited affinity in the same way.
 #[test]
 fn selected_cpus_outside_the_inherited_affinity_are_used() {
-    let own_cpus = || {
-        let set = rustix::thread::sched_getaffinity(None).unwrap();
-        (0..rustix::thread::CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect::<Vec<_>>()
-    };
     let dir = fresh_dir("outside_affinity");
     let first = own_cpus()[0];
     run_on_one_cpu(|| {
@@ -183,7 +137,7 @@ fn selected_cpus_outside_the_inherited_affinity_are_used() {
         for pinning in [corelog::Pinning::Auto, corelog::Pinning::Never] {
             let engine = builder(&dir, 1).pinning(pinning).cpus([first, 1_000]).open().unwrap();
             let of_shard = engine.run_on_shard(0, move |_| async move { own_cpus() });
-            assert_eq!(crate::callers::block_on(of_shard).unwrap(), [first]);
+            assert_eq!(futures_lite::future::block_on(of_shard).unwrap(), [first]);
             let is_pinned = pinning == corelog::Pinning::Auto && inherited != [first];
             assert_eq!(engine.opened().shards[0].0, is_pinned.then_some(first));
         }
@@ -213,9 +167,7 @@ fn invalid_cpu_and_shard_settings_are_refused_before_anything_is_created() {
 #[test]
 fn shards_are_pinned_where_each_can_have_a_cpu_of_its_own() {
     let dir = fresh_dir("pinned");
-    let allowed = rustix::thread::sched_getaffinity(None).expect("it can be asked");
-    let cpus = 0..rustix::thread::CpuSet::MAX_CPU;
-    let cpus: Vec<_> = { cpus }.filter(|cpu| allowed.is_set(*cpu)).collect();
+    let cpus = own_cpus();
     let engine = builder(&dir, 1).pin(true).cpus(cpus.clone()).open().expect("it opens");
     let want = (cpus.len() > 1).then(|| cpus[0]);
     assert_eq!(engine.opened().shards[0].0, want);
@@ -224,23 +176,16 @@ fn shards_are_pinned_where_each_can_have_a_cpu_of_its_own() {
 
 #[test]
 fn by_default_shards_are_pinned_only_if_there_is_one_per_cpu_or_cpus_are_specified() {
-    fn cpus_allowed_for_this_thread() -> Vec<usize> {
-        let set = rustix::thread::sched_getaffinity(None).unwrap();
-        (0..rustix::thread::CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect()
-    }
     let dir = fresh_dir("pinned_by_default");
-    let all = cpus_allowed_for_this_thread();
+    let all = own_cpus();
     let of_first_shard = |builder: corelog::EngineBuilder| {
         let engine = builder.open().unwrap();
-        crate::callers::block_on(
-            engine.run_on_shard(0, |_| async { cpus_allowed_for_this_thread() }),
-        )
-        .unwrap()
+        futures_lite::future::block_on(engine.run_on_shard(0, |_| async { own_cpus() })).unwrap()
     };
     let default = |shards| {
         corelog::Engine::builder(&dir)
             .runtime(crate::chosen::runtime_under_test())
-            .limits(crate::support::small_limits())
+            .limits(small_limits())
             .shards(shards)
     };
     let last = [all[all.len() - 1]];
@@ -254,16 +199,12 @@ fn by_default_shards_are_pinned_only_if_there_is_one_per_cpu_or_cpus_are_specifi
 
 #[test]
 fn the_default_in_flight_limit_of_a_client_grows_with_the_shard_count() {
-    let limits = corelog::Limits {
-        mailbox_requests: 1 << 14,
-        polls_in_flight: 1 << 14,
-        ..crate::support::small_limits()
-    };
-    let engine = builder(&fresh_dir("client_default"), 2).limits(limits).open().unwrap();
-    let client = engine.client();
-    crate::support::create_topic(&client, TopicConfig::default());
-    let _blocked = [0, 1].map(|shard| crate::support::block_shard(&engine, shard));
+    let limits =
+        corelog::Limits { mailbox_requests: 1 << 14, polls_in_flight: 1 << 14, ..small_limits() };
+    let builder = builder(&fresh_dir("client_default"), 2).limits(limits);
+    let (engine, client) = open_and_create_topic(builder, TopicConfig::default());
+    let _blocked = [0, 1].map(|shard| block_shard(&engine, shard));
     let poll = corelog::Poll::first;
-    let calls: Vec<_> = (0..9000).map(|_| client.poll(crate::support::PARTITION, poll())).collect();
+    let calls: Vec<_> = (0..9000).map(|_| client.poll(PARTITION, poll())).collect();
     assert_eq!(calls.iter().filter(|call| call.refusal().is_none()).count(), 2 * 4096);
 }

@@ -7,11 +7,11 @@
 
 use corelog::internal::format::{Identifier, Name, Partitioning};
 use corelog::internal::{ClientId, GroupId, Member, Router};
-use corelog::{Ack, Client, Engine, PartitionId, Poll, ShardContext, TopicConfig};
+use corelog::{Ack, Client, Engine, PartitionId, Poll, ShardContext};
 use corelog_io::counted;
 use futures_lite::future::block_on;
 
-use crate::support::{fresh_dir, open_with_topic, reopen_and_assert_clean_shutdown, tagged_batch};
+use crate::support::*;
 
 const REQUESTS_PER_ROUND: u64 = 16;
 const ROUNDS_MAX: u64 = 32;
@@ -95,7 +95,7 @@ fn assert_no_locks(engine: &Engine, shards: usize, member: Member, request: Requ
 fn local_requests_take_no_shared_lock_with_any_number_of_shards() {
     for shards in [2, 16, 64] {
         let dir = fresh_dir(&format!("shared-locks-{shards}"));
-        let config = TopicConfig { partitions: shards as u32, ..TopicConfig::default() };
+        let config = default_partitions(shards as u32);
         let (engine, client) = open_with_topic(&dir, shards, config);
         let (stream, topic, group) = client.catalog().create_group(0, 0, "all").wait().unwrap();
         let member = Member { group: GroupId { stream, topic, group }, client: ClientId(1) };
@@ -119,8 +119,7 @@ fn local_requests_take_no_shared_lock_with_any_number_of_shards() {
 
 #[test]
 fn balanced_routing_is_strict_for_one_router_and_even_for_several() {
-    let config = TopicConfig { partitions: 7, ..TopicConfig::default() };
-    let (_engine, client) = open_with_topic(&fresh_dir("balanced"), 1, config);
+    let (_engine, client) = open_with_topic(&fresh_dir("balanced"), 1, default_partitions(7));
     let catalog = client.catalog();
     let id = Identifier::Numeric(0);
     let route = |router: &Router, stream| {

@@ -4,42 +4,32 @@ use corelog::calls::Call;
 use corelog::error::{AppendError, PollError};
 use corelog::{Ack, PartitionId, Poll, TopicConfig};
 
-use crate::callers::block_on;
-use crate::support::{PARTITION, create_topic, fresh_dir, open_with_topic, tagged_batch};
+use crate::support::*;
+use futures_lite::future::block_on;
 
 #[test]
 fn a_producer_survives_a_purge_and_fails_after_a_deletion() {
     let (_engine, client) =
         open_with_topic(&fresh_dir("stale_producer"), 2, TopicConfig::default());
+    let send = |producer: &mut corelog::calls::Producer, tag| {
+        producer.send(tagged_batch(tag, 1, 1), Ack::Written).wait().and_then(Call::wait)
+    };
     let mut producer = client.producer(PARTITION);
     let pinned = client.pinned();
     let mut early = client.producer(PartitionId::new(0, 1, 0));
     client.catalog().purge_topic(0, 0).wait().unwrap();
-    producer.send(tagged_batch(1, 1, 1), Ack::Written).wait().and_then(Call::wait).unwrap();
+    send(&mut producer, 1).unwrap();
     client.catalog().delete_topic(0, 0).wait().unwrap();
     create_topic(&client, TopicConfig::default());
     create_topic(&client, TopicConfig::default());
-    let refused = producer.send(tagged_batch(2, 1, 1), Ack::Written).wait().and_then(Call::wait);
+    let refused = send(&mut producer, 2);
     assert!(matches!(refused, Err(AppendError::UnknownPartition(PARTITION))), "{refused:?}");
     assert!(matches!(
         pinned.poll(PARTITION, Poll::first()).wait(),
         Err(PollError::UnknownPartition(PARTITION))
     ));
-    assert_eq!(
-        client
-            .producer(PARTITION)
-            .send(tagged_batch(3, 1, 1), Ack::Written)
-            .wait()
-            .and_then(Call::wait)
-            .unwrap()
-            .base_offset,
-        0
-    );
-    early
-        .send(tagged_batch(4, 1, 1), Ack::Written)
-        .wait()
-        .and_then(Call::wait)
-        .expect("its id was never deleted");
+    assert_eq!(send(&mut client.producer(PARTITION), 3).unwrap().base_offset, 0);
+    send(&mut early, 4).expect("its id was never deleted");
 }
 
 #[test]
@@ -64,8 +54,7 @@ fn a_request_routed_before_a_deletion_fails_from_any_shard() {
 #[test]
 fn a_conditional_catalog_change_does_not_affect_a_topic_that_reuses_the_id() {
     use corelog::internal::format::Identifier::Numeric;
-    let (_engine, client) =
-        crate::support::open_with_topic(&fresh_dir("only_if"), 1, TopicConfig::default());
+    let (_engine, client) = open_with_topic(&fresh_dir("only_if"), 1, TopicConfig::default());
     let catalog = client.catalog();
     let router = client.catalog().router();
     let resolve = || router.resolve(Numeric(0), Some(Numeric(0)));
@@ -86,8 +75,7 @@ fn a_conditional_catalog_change_does_not_affect_a_topic_that_reuses_the_id() {
 fn a_router_sees_added_partitions_and_deleted_topics() {
     use corelog::internal::format::Identifier::Numeric;
     use corelog::internal::format::Partitioning;
-    let (_engine, client) =
-        crate::support::open_with_topic(&fresh_dir("router"), 1, TopicConfig::default());
+    let (_engine, client) = open_with_topic(&fresh_dir("router"), 1, TopicConfig::default());
     let catalog = client.catalog();
     let router = catalog.router();
     let route = |how| router.route(Numeric(0), Numeric(0), &how).map(|id| id.partition);

@@ -52,7 +52,7 @@ fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
     replicate_catalog_change(&both, |catalog| catalog.add_partitions(0, 0, 2));
     assert_eq!(follower.catalog().progress(), progress + 2);
     replicate_catalog_change(&both, |catalog| catalog.create_group(0, 0, "g"));
-    follower.append(PARTITION, tagged_batch(0, 1, 10), Ack::Written).wait().unwrap();
+    append_one(&follower, PARTITION, 0, 10, Ack::Written);
     follower
         .store_offset(PARTITION, corelog::consumers::ConsumerKey::group(0), 0, Ack::Appended)
         .wait()
@@ -61,14 +61,7 @@ fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
     replicate_catalog_change(&both, |catalog| catalog.delete_group(0, 0, "g"));
     assert_eq!(follower.log(PARTITION).offsets().wait().unwrap(), []);
     replicate_catalog_change(&both, |catalog| catalog.purge_topic(0, 0));
-    assert_eq!(
-        follower
-            .append(PARTITION, tagged_batch(0, 1, 10), Ack::Written)
-            .wait()
-            .unwrap()
-            .base_offset,
-        0
-    );
+    assert_eq!(append_one(&follower, PARTITION, 0, 10, Ack::Written).base_offset, 0);
     replicate_catalog_change(&both, |catalog| catalog.remove_partitions(0, 0, 1));
     replicate_catalog_change(&both, |catalog| catalog.rename_stream(0, "other"));
     assert!(
@@ -121,7 +114,7 @@ fn a_catalog_import_keeps_partition_data_even_if_stream_names_were_swapped() {
     follower.catalog().import(catalog.export()).wait().unwrap();
     let ids = [PARTITION, corelog::PartitionId::new(1, 0, 0)];
     for id in ids {
-        follower.append(id, tagged_batch(0, 1, 10), Ack::Written).wait().unwrap();
+        append_one(&follower, id, 0, 10, Ack::Written);
     }
     for (stream, name) in [(0, "c"), (1, "a"), (0, "b")] {
         catalog.rename_stream(stream, name).wait().unwrap();

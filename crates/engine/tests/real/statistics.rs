@@ -6,10 +6,7 @@ use corelog::internal::{Counts, Timed};
 use corelog::stats::EngineStats;
 use corelog::{Ack, Client, Limits, PartitionId, Poll, TopicConfig};
 
-use crate::support::{
-    PARTITION, builder, create_topic, fresh_dir, open_with_topic, reopen_and_assert_clean_shutdown,
-    small_limits, small_segments_config, tagged_batch,
-};
+use crate::support::*;
 
 fn stats(client: &Client) -> EngineStats {
     client.stats().wait().expect("it is open")
@@ -38,7 +35,7 @@ fn at_a_low_request_rate_every_append_and_poll_is_counted_and_has_its_latency_re
         sleep_so_every_request_is_timed();
     }
     assert!(client.append(PARTITION, vec![0; 300], Ack::Written).wait().is_err());
-    let records = client.poll(PARTITION, Poll::first()).wait().expect("it is there");
+    let records = polled(&client, PARTITION, Poll::first());
     let after = stats(&client);
 
     let shard = &after.shards[0];
@@ -95,7 +92,7 @@ fn append_latency_is_recorded_by_acknowledgement_level() {
     for (tag, ack) in [(0, Ack::Appended), (1, Ack::Written), (2, Ack::Durable)] {
         let before = timed();
         sleep_so_every_request_is_timed();
-        client.append(PARTITION, tagged_batch(tag, 1, 10), ack).wait().expect("it fits");
+        append_one(&client, PARTITION, tag, 10, ack);
         let mut wanted = before;
         wanted[tag as usize] += 1;
         assert_eq!(timed(), wanted, "{ack:?}");
@@ -107,20 +104,14 @@ fn append_latency_is_recorded_by_acknowledgement_level() {
 fn sealed_and_deleted_segments_and_file_reads_are_counted() {
     let dir = fresh_dir("statistics_files");
     let (engine, client) = open_with_topic(&dir, 1, small_segments_config());
-    for tag in 0..5 {
-        client
-            .append(PARTITION, tagged_batch(tag, 1, 600_000), Ack::Written)
-            .wait()
-            .expect("it fits");
-    }
+    append_each(&client, PARTITION, 0..5, 600_000, Ack::Written);
     client.flush(PARTITION, Ack::Durable).wait().expect("nothing is wrong");
     assert_eq!(first_shard_counters(&client).sealed_segments, 2);
     engine.close_blocking().expect("nothing is wrong");
 
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert_eq!(first_shard_counters(&client), Counts::default(), "counters start at 0");
-    let records =
-        client.poll(PARTITION, Poll::first().max_messages(1)).wait().expect("it is there");
+    let records = polled(&client, PARTITION, Poll::first().max_messages(1));
     assert_eq!(records.messages(), 1);
     drop(records);
     let now = stats(&client);
@@ -141,7 +132,7 @@ fn sealed_and_deleted_segments_and_file_reads_are_counted() {
 fn shard_totals_include_purged_and_deleted_partitions() {
     let dir = fresh_dir("statistics_sums");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    create_topic(&client, TopicConfig { partitions: 70, ..TopicConfig::default() });
+    create_topic(&client, default_partitions(70));
     let mut bytes = 0;
     for partition in 0..70 {
         let batch = tagged_batch(u64::from(partition), 2, 100);
@@ -171,16 +162,15 @@ fn shard_totals_include_purged_and_deleted_partitions() {
 fn requests_refused_for_lack_of_capacity_are_counted() {
     let dir = fresh_dir("statistics_refused");
     let limits = Limits { polls_in_flight: 1, ..small_limits() };
-    let engine = builder(&dir, 1).limits(limits).open().expect("a fresh directory opens");
-    let client = engine.client();
-    create_topic(&client, TopicConfig::default());
+    let (engine, client) =
+        open_and_create_topic(builder(&dir, 1).limits(limits), TopicConfig::default());
     let before = stats(&client).latencies[0][Timed::PollMemory].count();
     let long_poll = Poll::first().max_wait(Duration::from_secs(60));
     let waits = client.poll(PARTITION, long_poll);
     assert!(client.poll(PARTITION, long_poll).wait().is_err());
     let now = stats(&client);
     assert_eq!((now.shards[0].refused, now.shards[0].polls_in_flight), (1, 1));
-    client.append(PARTITION, tagged_batch(1, 1, 10), Ack::Written).wait().expect("it fits");
+    append_one(&client, PARTITION, 1, 10, Ack::Written);
     assert_eq!(waits.wait().expect("there is a message").messages(), 1);
     let timed = stats(&client).latencies[0][Timed::PollMemory].count();
     assert_eq!(timed, before, "it waited");

@@ -1,6 +1,8 @@
 //! Shared test helpers: directories, small engines, distinguishable batches, and the comparison of
 //! sent and stored batches.
 
+use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc;
@@ -14,7 +16,7 @@ use corelog::{
     Ack, Appended, BatchBuilder, Client, Engine, EngineBuilder, Limits, Message, PartitionId, Poll,
     Records, TopicConfig,
 };
-use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader, Expect, Step, scan, segment_file_name};
 use corelog_testkit::wait::until;
 
 use crate::chosen;
@@ -23,6 +25,11 @@ use crate::chosen;
 pub(crate) const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 /// The origin timestamp of all test messages.
 const ORIGIN_TIMESTAMP_US: u64 = 1_700_000_000_000_000;
+
+/// Returns the id of the given partition of the first topic.
+pub(crate) const fn nth_partition(partition: u32) -> PartitionId {
+    PartitionId::new(0, 0, partition)
+}
 
 /// Returns a path for the test's own directory, on the file system of the build. The directory does
 /// not exist yet.
@@ -42,6 +49,11 @@ pub(crate) fn test_dir_if_child_process() -> Option<PathBuf> {
     std::env::var_os(CHILD_TEST_DIR_ENV_VAR).map(PathBuf::from)
 }
 
+/// Returns `module::function`, after which the test harness names the test's thread.
+pub(crate) fn test_name() -> String {
+    std::thread::current().name().expect("this is a test's own thread").to_owned()
+}
+
 /// Returns a command that runs the test `name` (`module::function`) on `dir` in a child process.
 /// `wrapper` is a command prefix, such as `prlimit` with its arguments.
 pub(crate) fn child_test_command(name: &str, wrapper: &[&str], dir: &Path) -> Command {
@@ -53,19 +65,33 @@ pub(crate) fn child_test_command(name: &str, wrapper: &[&str], dir: &Path) -> Co
     command
 }
 
-/// In the parent, runs the test `name` again with [`child_test_command`] and returns `None`. In the
+/// In the parent, runs the current test again with [`child_test_command`] and returns `None`. In the
 /// child, returns the test directory.
-pub(crate) fn rerun_test_in_child_process(name: &str, wrapper: &[&str]) -> Option<PathBuf> {
+pub(crate) fn rerun_in_child(wrapper: &[&str]) -> Option<PathBuf> {
     if let Some(dir) = test_dir_if_child_process() {
         return Some(dir);
     }
+    let name = test_name();
     let (_, test) = name.split_once("::").expect("the module, then the function");
     let child =
-        child_test_command(name, wrapper, &fresh_dir(test)).output().expect("it can be started");
+        child_test_command(&name, wrapper, &fresh_dir(test)).output().expect("it can be started");
     let stderr = String::from_utf8_lossy(&child.stderr);
     assert!(child.status.success(), "{stderr}");
     assert!(String::from_utf8_lossy(&child.stdout).contains("1 passed"), "it ran: {stderr}");
     None
+}
+
+/// Returns a field of `/proc/self/status`, such as `VmRSS:`, in KiB.
+pub(crate) fn process_status_kib(field: &str) -> usize {
+    let status = fs::read_to_string("/proc/self/status").expect("proc is mounted");
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("it is listed");
+    line.split_whitespace().next().expect("a number").parse().expect("in kB")
+}
+
+/// Returns the paths that the process `pid`, or `self`, has open.
+pub(crate) fn open_files_of(pid: impl std::fmt::Display) -> impl Iterator<Item = PathBuf> {
+    let numbers = fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs").flatten();
+    numbers.filter_map(|number| fs::read_link(number.path()).ok())
 }
 
 /// Returns small limits, because several engines run at once in a test binary.
@@ -100,14 +126,22 @@ pub(crate) fn open_with_topic(dir: &Path, shards: usize, config: TopicConfig) ->
 pub(crate) fn open_and_adopt_segments(dir: &Path) -> (Engine, Client) {
     corelog::internal::rebuild_catalog(dir, TopicConfig::default())
         .expect("the directory is closed");
-    let engine = builder(dir, 1).open().expect("the rebuilt catalog opens");
+    open_engine(builder(dir, 1))
+}
+
+#[track_caller]
+pub(crate) fn open_engine(builder: EngineBuilder) -> (Engine, Client) {
+    let engine = builder.open().expect("the directory opens");
     let client = engine.client();
     (engine, client)
 }
 
-fn open_and_create_topic(builder: EngineBuilder, config: TopicConfig) -> (Engine, Client) {
-    let engine = builder.open().expect("a fresh directory opens");
-    let client = engine.client();
+#[track_caller]
+pub(crate) fn open_and_create_topic(
+    builder: EngineBuilder,
+    config: TopicConfig,
+) -> (Engine, Client) {
+    let (engine, client) = open_engine(builder);
     create_topic(&client, config);
     (engine, client)
 }
@@ -122,17 +156,34 @@ pub(crate) fn create_topic(client: &Client, config: TopicConfig) {
     catalog.create_topic(0, &name, config).wait().expect("the topic is new");
 }
 
+/// Changes one option of a topic in stream 0, as a broker's client does.
+pub(crate) fn update_option(client: &Client, topic: u32, key: &str, value: &str) {
+    let name = client.catalog().topic(0, topic).expect("it is there").name;
+    let mut patch = corelog_format::OptionsBuilder::new();
+    patch.push(key, corelog::HeaderValue::String(value)).expect("it fits");
+    client.catalog().update_topic(0, topic, &name, &patch.block()).wait().expect("it may change");
+}
+
 /// Opens a directory, and asserts that it was closed cleanly.
 pub(crate) fn reopen_and_assert_clean_shutdown(dir: &Path, shards: usize) -> (Engine, Client) {
-    let engine = builder(dir, shards).open().expect("what was closed opens");
+    let (engine, client) = open_engine(builder(dir, shards));
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
-    let client = engine.client();
     (engine, client)
 }
 
 /// Returns a topic configuration with the smallest segment size.
 pub(crate) fn small_segments_config() -> TopicConfig {
     TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() }
+}
+
+/// Like [`small_segments_config`], with the given number of partitions.
+pub(crate) fn small_partitions(partitions: u32) -> TopicConfig {
+    TopicConfig { partitions, ..small_segments_config() }
+}
+
+/// The default configuration, with the given number of partitions.
+pub(crate) fn default_partitions(partitions: u32) -> TopicConfig {
+    TopicConfig { partitions, ..TopicConfig::default() }
 }
 
 /// Builds a batch of `count` messages. Each payload holds `tag` and the message's number, padded to
@@ -154,6 +205,53 @@ pub(crate) fn tagged_batch(tag: u64, count: u32, len: usize) -> Bytes {
 pub(crate) struct SentBatch {
     pub(crate) bytes: Bytes,
     pub(crate) acknowledgement: Appended,
+}
+
+#[track_caller]
+pub(crate) fn send_batch(client: &Client, id: PartitionId, bytes: Bytes, ack: Ack) -> SentBatch {
+    let acknowledgement = client.append(id, bytes.clone(), ack).wait().expect("it is stored");
+    SentBatch { bytes, acknowledgement }
+}
+
+/// Appends a [`tagged_batch`] of one message.
+#[track_caller]
+pub(crate) fn append_one(
+    client: &Client,
+    id: PartitionId,
+    tag: u64,
+    len: usize,
+    ack: Ack,
+) -> Appended {
+    send_batch(client, id, tagged_batch(tag, 1, len), ack).acknowledgement
+}
+
+/// Calls [`append_one`] with each of `tags`.
+#[track_caller]
+pub(crate) fn append_each(
+    client: &Client,
+    id: PartitionId,
+    tags: std::ops::Range<u64>,
+    len: usize,
+    ack: Ack,
+) {
+    for tag in tags {
+        append_one(client, id, tag, len, ack);
+    }
+}
+
+#[track_caller]
+pub(crate) fn polled(client: &Client, id: PartitionId, poll: Poll) -> Records {
+    client.poll(id, poll).wait().expect("it is served")
+}
+
+/// Returns the bytes of each batch of a log that begins at offset 0.
+pub(crate) fn read_all(client: &Client, id: PartitionId) -> Vec<Vec<u8>> {
+    poll_to_end(client, id, 0, 1 << 20)
+}
+
+/// Asserts that the log holds exactly the batches that were `sent`.
+pub(crate) fn assert_stored(client: &Client, id: PartitionId, sent: &[SentBatch]) {
+    assert_same_batches(id, sent, &read_all(client, id));
 }
 
 /// Polls from `offset` to the end of the log, and returns the bytes of each batch.
@@ -210,8 +308,8 @@ pub(crate) fn assert_same_batches(id: PartitionId, sent: &[SentBatch], stored: &
 
 /// Returns the sorted names in `dir` that end with `ending`.
 pub(crate) fn file_names(dir: &Path, ending: &str) -> Vec<String> {
-    let entries = std::fs::read_dir(dir).expect("the directory is there");
-    let name = |entry: std::io::Result<std::fs::DirEntry>| {
+    let entries = fs::read_dir(dir).expect("the directory is there");
+    let name = |entry: std::io::Result<fs::DirEntry>| {
         entry.expect("an entry").file_name().into_string().expect("our names are ASCII")
     };
     let mut names: Vec<_> = entries.map(name).filter(|name| name.ends_with(ending)).collect();
@@ -222,6 +320,53 @@ pub(crate) fn file_names(dir: &Path, ending: &str) -> Vec<String> {
 pub(crate) fn partition_dir(dir: &Path, id: PartitionId) -> PathBuf {
     let PartitionId { stream, topic, partition } = id;
     dir.join(format!("streams/{stream}/topics/{topic}/partitions/{partition}"))
+}
+
+pub(crate) fn segment_path(dir: &Path, id: PartitionId, first_offset: u64) -> PathBuf {
+    partition_dir(dir, id).join(segment_file_name(first_offset))
+}
+
+pub(crate) fn segment_count(dir: &Path, id: PartitionId) -> usize {
+    file_names(&partition_dir(dir, id), ".log").len()
+}
+
+/// Returns the batches in the segment files of a closed log, and asserts that the files hold nothing
+/// else.
+pub(crate) fn batches_in_closed_segments(dir: &Path, id: PartitionId) -> Vec<Vec<u8>> {
+    let dir = partition_dir(dir, id);
+    let mut found = Vec::new();
+    let mut next_offset = Some(0);
+    for log in file_names(&dir, ".log") {
+        let bytes = fs::read(dir.join(&log)).expect("it can be read");
+        let expect =
+            Expect { partition_id: Some(id.partition.into()), next_offset, ..Expect::default() };
+        let mut end = 0;
+        for step in scan(&bytes, 0, expect) {
+            match step {
+                Step::Batch { at, batch, .. } => {
+                    end = at + batch.bytes().len() as u64;
+                    next_offset = batch.header().end_offset();
+                    found.push(batch.bytes().to_vec());
+                }
+                Step::End { at } => assert_eq!(at, bytes.len() as u64, "{id}: {log}"),
+                other => panic!("{id}: {log}: {other:?}"),
+            }
+        }
+        assert_eq!(end, bytes.len() as u64, "{id}: {log} ends with its last batch");
+    }
+    found
+}
+
+/// Damages a file by writing `bytes` at the position `at`.
+pub(crate) fn overwrite(path: &Path, at: u64, bytes: &[u8]) {
+    let file = fs::File::options().write(true).open(path).expect("it is there");
+    file.write_all_at(bytes, at).and_then(|()| file.sync_all()).expect("it can be written");
+}
+
+/// Copies a directory that nothing changes meanwhile. It adds to `to`, if that exists.
+pub(crate) fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir_all(to).expect("the target is writable");
+    assert!(Command::new("cp").arg("-aT").args([from, to]).status().expect("it runs").success());
 }
 
 /// Waits until the trash of `dir` has at most `max_entries` entries. The engine must be open,
@@ -270,10 +415,9 @@ pub(crate) fn wait_for_retention_pass(client: &Client) {
     let message_expiry = Some(Duration::from_secs(3_600));
     let max_topic_size = Some(1 << 20);
     create_topic(client, TopicConfig { message_expiry, max_topic_size, ..small_segments_config() });
-    let append =
-        |len| client.append(last, tagged_batch(0, 1, len), Ack::Written).wait().expect("it fits");
+    let append = |len| append_one(client, last, 0, len, Ack::Written);
     append(10);
-    let reader = ConsumerKey::consumer(corelog::internal::format::Identifier::Numeric(1));
+    let reader = ConsumerKey::numbered(1);
     client.store_offset(last, reader, 0, Ack::Appended).wait().expect("it is there");
     (0..3).for_each(|_| _ = append(1 << 20));
     let stats = || {

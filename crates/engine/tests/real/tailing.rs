@@ -1,6 +1,5 @@
 //! `Client::tail`: starting points, backpressure, `Busy`, and the ways in which a tail ends.
 
-use std::os::unix::fs::FileExt;
 use std::pin::Pin;
 use std::task::{Context, Waker};
 use std::thread::{self, JoinHandle};
@@ -12,10 +11,7 @@ use corelog::{Ack, Client, Engine, Limits, PartitionId, Poll, TopicConfig};
 use corelog_testkit::wait::until;
 use futures_lite::future::block_on;
 
-use crate::support::{
-    PARTITION, builder, create_topic, fresh_dir, open_with_topic, partition_dir, small_limits,
-    tagged_batch,
-};
+use crate::support::*;
 
 type OffsetsOrErrors = Vec<Result<u64, TailError>>;
 
@@ -120,9 +116,10 @@ fn a_tailing_reader_polls_only_on_demand_and_waits_in_one_long_poll() {
 #[test]
 fn a_tailing_reader_backs_off_and_retries_while_its_polls_are_refused_as_busy() {
     let limits = Limits { polls_in_flight: 1, ..small_limits() };
-    let engine = builder(&fresh_dir("tail_busy"), 1).limits(limits).open().unwrap();
-    let client = engine.client();
-    create_topic(&client, TopicConfig::default());
+    let (_engine, client) = open_and_create_topic(
+        builder(&fresh_dir("tail_busy"), 1).limits(limits),
+        TopicConfig::default(),
+    );
     append_and_get_timestamp(&client, 2);
     let blocker = client.poll(PARTITION, Poll::offset(99).max_wait(Duration::from_secs(600)));
     let start = Instant::now();
@@ -172,15 +169,10 @@ fn a_tailing_reader_never_continues_in_a_purged_partition() {
 fn a_tailing_reader_stops_at_damage_and_reports_the_offset_to_resume_at() {
     let dir = fresh_dir("tail_damage");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    for tag in 0..10 {
-        client.append(PARTITION, tagged_batch(tag, 1, 5_000), Ack::Written).wait().unwrap();
-    }
+    append_each(&client, PARTITION, 0..10, 5_000, Ack::Written);
     engine.close_blocking().unwrap();
-    let log = partition_dir(&dir, PARTITION).join("00000000000000000000.log");
-    let log = std::fs::OpenOptions::new().write(true).open(log).unwrap();
-    log.write_all_at(&[0xEE; 64], 8_000).unwrap();
-    let engine = builder(&dir, 1).open().unwrap();
-    let client = engine.client();
+    overwrite(&segment_path(&dir, PARTITION, 0), 8_000, &[0xEE; 64]);
+    let (_engine, client) = open_engine(builder(&dir, 1));
     let items = remaining_offsets_or_errors(client.tail(PARTITION, Poll::first()).into_iter());
     let [Ok(0), Err(TailError::Poll(PollError::Storage(error)))] = &items[..] else {
         panic!("{items:?}")

@@ -2,7 +2,7 @@
 //! that does not. Also checks the disk space that a topic uses.
 
 use std::fs;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,15 +11,13 @@ use corelog_format::{Compression, INDEX_ENTRY_LEN};
 use corelog_testkit::sample_or_full_size;
 use corelog_testkit::wait::until;
 
-use crate::support::{
-    PARTITION, builder, create_topic, file_names, fresh_dir, partition_dir,
-    reopen_and_assert_clean_shutdown, tagged_batch, wait_for_segment_count,
-};
+use crate::support::*;
 
 /// A partition of the topic without the option under test. `PARTITION_WITH_TESTED_OPTION` belongs
 /// to the topic that sets it.
 const BASELINE_PARTITION: PartitionId = PARTITION;
 const PARTITION_WITH_TESTED_OPTION: PartitionId = PartitionId::new(0, 1, 0);
+const BOTH: [PartitionId; 2] = [BASELINE_PARTITION, PARTITION_WITH_TESTED_OPTION];
 
 fn open_with_two_topics(
     name: &str,
@@ -29,19 +27,18 @@ fn open_with_two_topics(
     let dir = fresh_dir(&format!("option_{name}"));
     // Disable the periodic sync, because it would write out appends that the tests expect to stay
     // buffered.
-    let engine = builder(&dir, 1).sync_interval(None).open().expect("a fresh directory opens");
-    let client = engine.client();
-    create_topic(&client, plain);
+    let (engine, client) = open_and_create_topic(builder(&dir, 1).sync_interval(None), plain);
     create_topic(&client, other);
     (engine, client, dir)
 }
 
-fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64, len: usize, ack: Ack) -> u64 {
-    client.append(id, tagged_batch(tag, 1, len), ack).wait().expect("it fits").base_offset
-}
-
-fn segment_count(dir: &Path, id: PartitionId) -> usize {
-    file_names(&partition_dir(dir, id), ".log").len()
+/// Appends `count` batches to each of the two partitions.
+fn append_to_both(client: &Client, count: u64, len: usize, ack: Ack) {
+    for tag in 0..count {
+        for id in BOTH {
+            append_one(client, id, tag, len, ack);
+        }
+    }
 }
 
 /// Returns a configuration with small segments and a long flush delay, so that only the tested
@@ -90,7 +87,7 @@ fn check_partitions_and_compression() {
     assert_eq!(config(0).compression_algorithm, Compression::None);
     assert_eq!(config(1).compression_algorithm, Compression::Gzip);
     let last = PartitionId { partition: 2, ..PARTITION_WITH_TESTED_OPTION };
-    assert_eq!(append_tagged_batch(&client, last, 1, 10, Ack::Written), 0);
+    assert_eq!(append_one(&client, last, 1, 10, Ack::Written).base_offset, 0);
     let unknown = PartitionId { partition: 1, ..BASELINE_PARTITION };
     assert!(client.append(unknown, tagged_batch(1, 1, 10), Ack::Written).wait().is_err());
     engine.close_blocking().expect("nothing is wrong");
@@ -99,10 +96,7 @@ fn check_partitions_and_compression() {
 fn check_expiry_and_size_limit() {
     let old = TopicConfig { message_expiry: Some(Duration::from_micros(1)), ..base_config() };
     let (engine, client, dir) = open_with_two_topics("expiry", base_config(), old);
-    for tag in 0..60 {
-        append_tagged_batch(&client, BASELINE_PARTITION, tag, 60_000, Ack::Appended);
-        append_tagged_batch(&client, PARTITION_WITH_TESTED_OPTION, tag, 60_000, Ack::Appended);
-    }
+    append_to_both(&client, 60, 60_000, Ack::Appended);
     wait_for_segment_count(&dir, PARTITION_WITH_TESTED_OPTION, |count| count == 1);
     assert_eq!(segment_count(&dir, BASELINE_PARTITION), 4);
     engine.close_blocking().expect("nothing is wrong");
@@ -110,10 +104,7 @@ fn check_expiry_and_size_limit() {
     // The newest sealed segment stays even if it exceeds the limit.
     let large = TopicConfig { max_topic_size: Some(1 << 20), ..base_config() };
     let (engine, client, dir) = open_with_two_topics("max_size", base_config(), large);
-    for tag in 0..20 {
-        append_tagged_batch(&client, BASELINE_PARTITION, tag, 1 << 20, Ack::Appended);
-        append_tagged_batch(&client, PARTITION_WITH_TESTED_OPTION, tag, 1 << 20, Ack::Appended);
-    }
+    append_to_both(&client, 20, 1 << 20, Ack::Appended);
     wait_for_segment_count(&dir, PARTITION_WITH_TESTED_OPTION, |count| count <= 2);
     assert_eq!(segment_count(&dir, PARTITION_WITH_TESTED_OPTION), 2, "and no others");
     assert_eq!(segment_count(&dir, BASELINE_PARTITION), 20);
@@ -124,28 +115,18 @@ fn check_expiry_and_size_limit() {
 fn check_segment_size_and_preallocation() {
     let larger = TopicConfig { segment_bytes: 2 << 20, ..base_config() };
     let (engine, client, dir) = open_with_two_topics("segment_size", base_config(), larger);
-    for tag in 0..60 {
-        append_tagged_batch(&client, BASELINE_PARTITION, tag, 60_000, Ack::Written);
-        append_tagged_batch(&client, PARTITION_WITH_TESTED_OPTION, tag, 60_000, Ack::Written);
-    }
-    assert_eq!(
-        (
-            segment_count(&dir, BASELINE_PARTITION),
-            segment_count(&dir, PARTITION_WITH_TESTED_OPTION)
-        ),
-        (4, 2)
-    );
+    append_to_both(&client, 60, 60_000, Ack::Written);
+    assert_eq!(BOTH.map(|id| segment_count(&dir, id)), [4, 2]);
     engine.close_blocking().expect("nothing is wrong");
 
     let whole = TopicConfig { preallocate_segments: true, ..base_config() };
     let (engine, client, dir) = open_with_two_topics("preallocate", base_config(), whole);
     let len = |id| {
-        append_tagged_batch(&client, id, 1, 100, Ack::Written);
-        let log = partition_dir(&dir, id).join("00000000000000000000.log");
+        append_one(&client, id, 1, 100, Ack::Written);
+        let log = segment_path(&dir, id, 0);
         fs::metadata(log).expect("it is there").len()
     };
-    let plain = len(BASELINE_PARTITION);
-    let whole = len(PARTITION_WITH_TESTED_OPTION);
+    let [plain, whole] = BOTH.map(len);
     assert!(plain < 1 << 20, "{plain} bytes");
     assert_eq!(whole, 1 << 20);
     engine.close_blocking().expect("nothing is wrong");
@@ -164,10 +145,7 @@ fn check_flush_thresholds() {
         ("flush_after", TopicConfig { flush_after: Duration::from_millis(1), ..base_config() }),
     ] {
         let (engine, client, _) = open_with_two_topics(name, base_config(), other);
-        for tag in 0..10 {
-            append_tagged_batch(&client, BASELINE_PARTITION, tag, 100, Ack::Appended);
-            append_tagged_batch(&client, PARTITION_WITH_TESTED_OPTION, tag, 100, Ack::Appended);
-        }
+        append_to_both(&client, 10, 100, Ack::Appended);
         until(
             name,
             || written_offset(&client, PARTITION_WITH_TESTED_OPTION),
@@ -182,55 +160,40 @@ fn check_enforce_fsync_option() {
     let synced = TopicConfig { enforce_fsync: true, ..base_config() };
     let (engine, client, _) = open_with_two_topics("enforce_fsync", base_config(), synced);
     let durable = |id| {
-        append_tagged_batch(&client, id, 1, 100, Ack::Appended);
+        append_one(&client, id, 1, 100, Ack::Appended);
         client.watermarks(id).wait().expect("it is open").durable()
     };
-    assert_eq!((durable(BASELINE_PARTITION), durable(PARTITION_WITH_TESTED_OPTION)), (0, 1));
+    assert_eq!(BOTH.map(durable), [0, 1]);
     engine.close_blocking().expect("nothing is wrong");
 }
 
 fn check_index_step_option() {
     let dense = TopicConfig { index_step: 4096, ..base_config() };
     let (engine, client, dir) = open_with_two_topics("index_step", base_config(), dense);
-    for tag in 0..100 {
-        append_tagged_batch(&client, BASELINE_PARTITION, tag, 5_000, Ack::Appended);
-        append_tagged_batch(&client, PARTITION_WITH_TESTED_OPTION, tag, 5_000, Ack::Appended);
-    }
+    append_to_both(&client, 100, 5_000, Ack::Appended);
     engine.close_blocking().expect("nothing is wrong");
     let entries = |id| {
         let index = partition_dir(&dir, id).join("00000000000000000000.index");
         fs::read(index).expect("it is there").len() / INDEX_ENTRY_LEN
     };
-    assert_eq!((entries(BASELINE_PARTITION), entries(PARTITION_WITH_TESTED_OPTION)), (33, 100));
+    assert_eq!(BOTH.map(entries), [33, 100]);
 }
 
 /// A damaged payload on disk is detected, unless `verify_reads` is off. Then it is served
 /// unchecked.
 fn check_verify_reads_option() {
-    let (engine, client, dir) = open_with_two_topics(
-        "verify_reads",
-        base_config(),
-        TopicConfig { verify_reads: false, ..base_config() },
-    );
-    for id in [BASELINE_PARTITION, PARTITION_WITH_TESTED_OPTION] {
-        // Append enough batches that recovery, which checks only the last ones, misses the damage.
-        for tag in 0..40 {
-            append_tagged_batch(&client, id, tag, 5_000, Ack::Appended);
-        }
-    }
+    let unverified = TopicConfig { verify_reads: false, ..base_config() };
+    let (engine, client, dir) = open_with_two_topics("verify_reads", base_config(), unverified);
+    // Append enough batches that recovery, which checks only the last ones, misses the damage.
+    append_to_both(&client, 40, 5_000, Ack::Appended);
     engine.close_blocking().expect("nothing is wrong");
-    for id in [BASELINE_PARTITION, PARTITION_WITH_TESTED_OPTION] {
-        let log = partition_dir(&dir, id).join("00000000000000000000.log");
-        let log = fs::OpenOptions::new().write(true).open(log).expect("it is there");
-        log.write_all_at(&[0xEE; 4], 3_000).expect("it can be written");
+    for id in BOTH {
+        overwrite(&segment_path(&dir, id, 0), 3_000, &[0xEE; 4]);
     }
     let (engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     let first = Poll::first().max_messages(2);
     assert!(client.poll(BASELINE_PARTITION, first).wait().is_err());
-    assert_eq!(
-        client.poll(PARTITION_WITH_TESTED_OPTION, first).wait().expect("nobody looked").messages(),
-        2
-    );
+    assert_eq!(polled(&client, PARTITION_WITH_TESTED_OPTION, first).messages(), 2);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -246,8 +209,7 @@ fn allocated_bytes(dir: &Path) -> u64 {
 fn disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions() {
     // Run in a child process: this test needs many descriptors, and the glommio shards of other
     // tests may have used up too many in this process.
-    let name = "topic_options::disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions";
-    let Some(_) = crate::support::rerun_test_in_child_process(name, &[]) else { return };
+    let Some(_) = rerun_in_child(&[]) else { return };
     for enforce_fsync in [false, true] {
         for preallocate_segments in [false, true] {
             let name = format!("space_{enforce_fsync}_{preallocate_segments}");
@@ -256,7 +218,7 @@ fn disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions() {
             let (engine, client, dir) = open_with_two_topics(&name, busy, idle);
             let log = partition_dir(&dir, BASELINE_PARTITION);
             for tag in 0..60 {
-                append_tagged_batch(&client, BASELINE_PARTITION, tag, 60_000, Ack::Written);
+                append_one(&client, BASELINE_PARTITION, tag, 60_000, Ack::Written);
                 let logs = file_names(&log, ".log");
                 let (active, sealed) = logs.split_last().expect("there is always one");
                 let blocks = |file: &String| {

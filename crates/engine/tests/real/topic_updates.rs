@@ -6,9 +6,7 @@ use corelog::error::ChangeError;
 use corelog::internal::{Compression, OptionError, TopicUpdate};
 use corelog::{Client, TopicConfig};
 
-use crate::support::{
-    fresh_dir, open_with_topic, reopen_and_assert_clean_shutdown, small_segments_config,
-};
+use crate::support::*;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 

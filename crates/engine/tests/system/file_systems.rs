@@ -10,12 +10,9 @@ use corelog::machine::DirectIo;
 use corelog::{Ack, Engine, TopicConfig};
 use corelog_testkit::small_disk;
 
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, create_topic, file_names, fresh_dir,
-    partition_dir, poll_to_end, small_segments_config, tagged_batch,
-};
+use crate::support::*;
 
-fn open_engine(dir: &Path) -> Engine {
+fn open_on_any_file_system(dir: &Path) -> Engine {
     // Fall back to the page cache if O_DIRECT is refused, and test that instead.
     builder(dir, 1).direct_io(DirectIo::Preferred).open().expect("it opens")
 }
@@ -27,13 +24,13 @@ fn run_workload(disk: &Path, what: &str) {
         let dir = disk.join(format!("data-{enforce_fsync}"));
         let mut sent = Vec::new();
         for round in 0..3_u64 {
-            let running = open_engine(&dir);
+            let running = open_on_any_file_system(&dir);
             let client = running.client();
             if round == 0 {
                 let config = TopicConfig { enforce_fsync, ..small_segments_config() };
                 create_topic(&client, config);
             }
-            assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+            assert_stored(&client, PARTITION, &sent);
             for number in 0..40_u64 {
                 let tag = round << 32 | number;
                 let bytes =
@@ -43,7 +40,7 @@ fn run_workload(disk: &Path, what: &str) {
                 let appended = appended.unwrap_or_else(|error| panic!("{what}: {error}"));
                 sent.push(SentBatch { bytes, acknowledgement: appended });
             }
-            assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+            assert_stored(&client, PARTITION, &sent);
             match round {
                 1 => drop(running),
                 _ => running.close_blocking().expect("nothing is wrong"),
@@ -108,10 +105,7 @@ fn preallocated_space_extends_the_file_and_is_released_on_sealing() {
         let mut last = String::new();
         let mut lengths = Vec::new();
         for tag in 0..60 {
-            client
-                .append(PARTITION, tagged_batch(tag, 1, 60_000), Ack::Written)
-                .wait()
-                .expect("it fits");
+            append_one(&client, PARTITION, tag, 60_000, Ack::Written);
             let all = file_names(&logs, ".log");
             let (active, sealed) = all.split_last().expect("there is a segment");
             let seen = fs::metadata(logs.join(active)).expect("it is there");

@@ -6,13 +6,11 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::mpsc;
 
-use corelog::{Ack, Limits, PartitionId, TopicConfig};
+use corelog::{Ack, Limits, PartitionId};
 use corelog_testkit::small_disk;
 use corelog_testkit::wait::WAIT_TIMEOUT;
 
-use crate::support::{
-    builder, create_topic, fresh_dir, small_limits, small_segments_config, tagged_batch,
-};
+use crate::support::*;
 
 fn fsfreeze(flag: &str, disk: &Path) {
     assert!(Command::new("fsfreeze").arg(flag).arg(disk).status().unwrap().success());
@@ -26,10 +24,10 @@ fn partitions_on_a_frozen_file_system_do_not_block_other_partitions() {
     let data = dir.join("data");
     fs::create_dir_all(data.join("streams/0/topics")).unwrap();
     symlink(&disk, data.join("streams/0/topics/0")).unwrap();
-    let engine =
-        builder(&data, 1).limits(Limits { active_files: 200, ..small_limits() }).open().unwrap();
-    let client = engine.client();
-    create_topic(&client, TopicConfig { partitions: FROZEN_PARTITIONS, ..TopicConfig::default() });
+    let (engine, client) = open_and_create_topic(
+        builder(&data, 1).limits(Limits { active_files: 200, ..small_limits() }),
+        default_partitions(FROZEN_PARTITIONS),
+    );
     create_topic(&client, small_segments_config());
     let send = |number| {
         client.append(PartitionId::new(0, 0, number), tagged_batch(0, 1, 100), Ack::Written)
@@ -43,10 +41,7 @@ fn partitions_on_a_frozen_file_system_do_not_block_other_partitions() {
     let other = client.clone();
     std::thread::spawn(move || {
         for tag in 0..40 {
-            other
-                .append(PartitionId::new(0, 1, 0), tagged_batch(tag, 1, 100_000), Ack::Durable)
-                .wait()
-                .unwrap();
+            append_one(&other, PartitionId::new(0, 1, 0), tag, 100_000, Ack::Durable);
             done.send(()).unwrap();
         }
     });

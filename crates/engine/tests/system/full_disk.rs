@@ -10,10 +10,7 @@ use corelog_testkit::small_disk::{self, fill_free_space};
 use corelog_testkit::wait::until;
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, fresh_dir, open_with_topic, partition_dir,
-    poll_to_end, reopen_and_assert_clean_shutdown, tagged_batch,
-};
+use crate::support::*;
 
 fn append(client: &Client, tag: u64, ack: Ack) -> Result<SentBatch, AppendError> {
     let bytes = tagged_batch(tag, 1, 60_000);
@@ -61,16 +58,16 @@ fn appends_fail_on_a_full_disk_and_resume_without_reopening() {
             let refused = append_until_refused(&client, &mut sent, Ack::Written);
             assert!(matches!(refused, storage::AppendError::StorageFull(_)), "{refused}");
             assert!(refused.to_string().contains("streams"), "it says where: {refused}");
-            assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+            assert_stored(&client, PARTITION, &sent);
         }
         fs::remove_file(&filler).expect("it is there");
         for tag in 1_000..1_060 {
             sent.push(append(&client, tag, Ack::Durable).expect("space is back"));
         }
-        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+        assert_stored(&client, PARTITION, &sent);
         engine.close_blocking().expect("nothing is wrong");
         let (engine, client) = reopen_and_assert_clean_shutdown(&data, 1);
-        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+        assert_stored(&client, PARTITION, &sent);
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -95,13 +92,13 @@ fn a_failed_write_poisons_the_partition_until_it_is_reopened() {
             matches!(healthy, Err(ReopenError::Partition(ControlError::NotPoisoned(_)))),
             "{healthy:?}"
         );
-        let log = partition_dir(&data, PARTITION).join("00000000000000000000.log");
+        let log = segment_path(&data, PARTITION, 0);
         small_disk::set_immutable(&log, true);
         let refused = append_until_refused(&client, &mut sent, Ack::Written);
         let storage::AppendError::Poisoned(fault) = &refused else { panic!("{refused}") };
         assert!(fault.to_string().contains(log.to_str().expect("UTF-8")), "{fault}");
         assert_eq!(sent.len(), 20);
-        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+        assert_stored(&client, PARTITION, &sent);
         assert!(append(&client, 99, Ack::Appended).is_err());
         let still = client.reopen_partition(PARTITION).wait();
         assert!(still.is_err(), "it cannot be recovered while writes are refused");
@@ -109,12 +106,12 @@ fn a_failed_write_poisons_the_partition_until_it_is_reopened() {
 
         let report = client.reopen_partition(PARTITION).wait().expect("writes work again");
         assert_eq!(report.damage, []);
-        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+        assert_stored(&client, PARTITION, &sent);
         sent.push(append(&client, 1_000, Ack::Durable).expect("it takes appends"));
-        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+        assert_stored(&client, PARTITION, &sent);
         engine.close_blocking().expect("nothing is wrong any more");
         let (engine, client) = reopen_and_assert_clean_shutdown(&data, 1);
-        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+        assert_stored(&client, PARTITION, &sent);
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -136,9 +133,8 @@ fn an_engine_starts_reads_and_deletes_on_a_full_disk() {
         // to rewrite them.
         fs::write(&manifest, first_mark).unwrap();
         fill_free_space(&disk.join("filler"));
-        let engine = crate::support::builder(&data, 1).open().unwrap();
-        let client = engine.client();
-        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+        let (engine, client) = open_engine(builder(&data, 1));
+        assert_stored(&client, PARTITION, &sent);
         fill_free_space(&disk.join("more"));
         client
             .catalog()
@@ -228,7 +224,7 @@ fn a_trim_works_on_a_completely_full_disk_and_survives_a_power_cut() {
         let dir = fresh_dir(&format!("trim_full_{kind}"));
         let (point, disk) = small_disk::mount_with_sector_size(&dir, kind, options, mib, 512);
         let open = || {
-            let engine = crate::support::builder(&point.join("data"), 1).open().unwrap();
+            let engine = builder(&point.join("data"), 1).open().unwrap();
             let config = TopicConfig { segment_bytes: 4 << 20, ..TopicConfig::default() };
             (engine.topic_with("shop", "orders", config).wait().unwrap(), engine)
         };

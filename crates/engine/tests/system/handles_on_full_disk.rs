@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use corelog::{Ack, Engine, Pending, Topic, TopicConfig};
+use corelog::{Ack, Engine, Pending, Topic};
 use corelog_testkit::small_disk::{self, MountGuard};
 use corelog_testkit::wait::until;
 
-use crate::support::{fresh_dir, partition_dir};
+use crate::support::*;
 
 fn mount(name: &str) -> (PathBuf, MountGuard) {
     small_disk::mount_ext4(&fresh_dir(name), 24)
@@ -92,7 +92,7 @@ fn a_partition_is_reopened_after_a_fault_and_a_flush_reports_what_was_lost() {
     let jobs = engine.topic("shop", "jobs").unwrap();
     let other_handle = engine.topic("shop", "jobs").unwrap();
     jobs.append("kept").wait().unwrap();
-    let log = partition_dir(&disk.join("data"), jobs.id().unwrap()).join(format!("{:020}.log", 0));
+    let log = segment_path(&disk.join("data"), jobs.id().unwrap(), 0);
     small_disk::set_immutable(&log, true);
     jobs.with_ack(Ack::Appended).append("lost").wait().unwrap();
     jobs.append("refused").wait().unwrap_err();
@@ -113,7 +113,7 @@ fn a_partition_is_reopened_after_a_fault_and_a_flush_reports_what_was_lost() {
 fn trims_work_and_appends_resume_after_a_crash_on_a_full_disk() {
     let open = |disk: &Path| {
         let engine = Engine::open(disk.join("data")).unwrap();
-        let config = TopicConfig { partitions: 30, ..TopicConfig::default() };
+        let config = default_partitions(30);
         let topic = engine.topic_with("shop", "jobs", config).wait().unwrap();
         (engine, Vec::from_iter((0..30).map(|number| topic.partition(number).unwrap())))
     };

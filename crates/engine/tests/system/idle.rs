@@ -7,7 +7,7 @@ use corelog::{Ack, TopicConfig};
 use corelog_testkit::small_disk;
 use corelog_testkit::wait::until;
 
-use crate::support::{PARTITION, fresh_dir, open_with_topic, tagged_batch};
+use crate::support::*;
 
 /// An interval that is longer than the period of every periodic task of a shard.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
@@ -18,7 +18,7 @@ fn an_idle_engine_does_no_io() {
     let eager = ["-E", "lazy_itable_init=0,lazy_journal_init=0"];
     let (point, disk) = small_disk::mount_with_sector_size(&dir, "ext4", &eager, 64, 512);
     let (_engine, client) = open_with_topic(&point.join("data"), 2, TopicConfig::default());
-    client.append(PARTITION, tagged_batch(1, 1, 100), Ack::Durable).wait().unwrap();
+    append_one(&client, PARTITION, 1, 100, Ack::Durable);
     // Retry, because the durable mark is stored in the background after the append.
     let requests = || {
         small_disk::run_command(Command::new("sync").arg("-f").arg(&point));

@@ -9,15 +9,15 @@ use corelog::Engine;
 use corelog::machine::Runtime;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::{builder, rerun_test_in_child_process};
+use crate::support::*;
 
-/// Like [`rerun_test_in_child_process`], as `user` with `limit_bytes` of locked memory.
-fn rerun_with_limit(test: &str, user: u32, limit_bytes: usize) -> Option<PathBuf> {
+/// Like [`rerun_in_child`], as `user` with `limit_bytes` of locked memory.
+fn rerun_with_limit(user: u32, limit_bytes: usize) -> Option<PathBuf> {
     let limit = format!("--memlock={limit_bytes}");
     let user = format!("--reuid={user}");
     let capabilities = ["--inh-caps=+dac_override", "--ambient-caps=+dac_override"];
     let wrapper = [&["prlimit", &limit, "setpriv", &user][..], &capabilities].concat();
-    rerun_test_in_child_process(&format!("locked_memory::{test}"), &wrapper)
+    rerun_in_child(&wrapper)
 }
 
 /// Whether the kernel refuses a shard's ring under a limit of zero.
@@ -31,8 +31,7 @@ fn are_rings_charged(dir: &Path) -> bool {
 
 #[test]
 fn buffer_pools_leave_the_usual_limit_to_the_rings_of_other_engines() {
-    let test = "buffer_pools_leave_the_usual_limit_to_the_rings_of_other_engines";
-    let Some(dir) = rerun_with_limit(test, 61_001, 8 << 20) else { return };
+    let Some(dir) = rerun_with_limit(61_001, 8 << 20) else { return };
     let open = |name: &str, shards| builder(&dir.join(name), shards).runtime(Runtime::Ring).open();
     let _with_seven_pools = open("first", 7).unwrap();
     open("second", 32).unwrap().close_blocking().unwrap();
@@ -40,8 +39,7 @@ fn buffer_pools_leave_the_usual_limit_to_the_rings_of_other_engines() {
 
 #[test]
 fn an_engine_reopens_at_once_although_its_closed_rings_are_still_charged() {
-    let test = "an_engine_reopens_at_once_although_its_closed_rings_are_still_charged";
-    let Some(dir) = rerun_with_limit(test, 61_002, 512 << 10) else { return };
+    let Some(dir) = rerun_with_limit(61_002, 512 << 10) else { return };
     for runtime in Runtime::ALL {
         for _ in 0..10 {
             builder(&dir, 6).runtime(runtime).open().unwrap().close_blocking().unwrap();
@@ -51,8 +49,7 @@ fn an_engine_reopens_at_once_although_its_closed_rings_are_still_charged() {
 
 #[test]
 fn too_many_shards_for_the_limit_get_an_error_that_names_it() {
-    let test = "too_many_shards_for_the_limit_get_an_error_that_names_it";
-    let Some(dir) = rerun_with_limit(test, 61_003, 512 << 10) else { return };
+    let Some(dir) = rerun_with_limit(61_003, 512 << 10) else { return };
     let must_fail = are_rings_charged(&dir);
     for runtime in Runtime::ALL {
         let error = builder(&dir, 16).runtime(runtime).open().err().map(|it| it.to_string());
@@ -65,8 +62,7 @@ fn too_many_shards_for_the_limit_get_an_error_that_names_it() {
 
 #[test]
 fn the_default_engine_opens_under_a_tiny_limit() {
-    let test = "the_default_engine_opens_under_a_tiny_limit";
-    let Some(dir) = rerun_with_limit(test, 61_004, 32 << 10) else { return };
+    let Some(dir) = rerun_with_limit(61_004, 32 << 10) else { return };
     let needs_fallback = are_rings_charged(&dir);
     let engine = Engine::open(dir).unwrap();
     assert_eq!(engine.topic("shop", "orders").unwrap().append("one").wait().unwrap(), 0);

@@ -11,10 +11,7 @@ use corelog::internal::OffsetError;
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_testkit::small_disk::{self, set_immutable};
 
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, create_topic, file_names, fresh_dir,
-    open_with_topic, partition_dir, poll_to_end, reopen_and_assert_clean_shutdown, tagged_batch,
-};
+use crate::support::*;
 
 const CONSUMER: ConsumerKey = ConsumerKey::numbered(1);
 
@@ -48,7 +45,7 @@ impl Drop for ReadOnlyMount {
 fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again() {
     let dir = fresh_dir("read_only");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    client.append(PARTITION, tagged_batch(1, 1, 1), Ack::Durable).wait().expect("it fits");
+    append_one(&client, PARTITION, 1, 1, Ack::Durable);
     engine.close_blocking().expect("nothing is wrong");
     // Remove the lock file, because a backup has none either.
     fs::remove_file(dir.join("LOCK")).unwrap();
@@ -59,8 +56,7 @@ fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again()
         assert!(text.contains(dir.to_str().unwrap()), "{text}");
         assert!(text.contains("Read-only file system"), "{text}");
     }
-    let engine = builder(&dir, 1).open().unwrap();
-    let client = engine.client();
+    let (engine, client) = open_engine(builder(&dir, 1));
     let second = builder(&dir, 1).open().map(drop).unwrap_err().to_string();
     assert!(second.contains("another engine"), "{second}");
     for text in [
@@ -74,16 +70,16 @@ fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again()
         assert!(text.contains("mount it read-write"), "{text}");
     }
     client.catalog().delete_topic(0, 0).wait().unwrap_err();
-    assert_eq!(client.poll(PARTITION, Poll::first()).wait().unwrap().messages(), 1);
+    assert_eq!(polled(&client, PARTITION, Poll::first()).messages(), 1);
 
     small_disk::run_command(Command::new("mount").args(["-o", "remount,bind,rw"]).arg(&dir));
     client.reopen_partition(PARTITION).wait().unwrap();
-    client.append(PARTITION, tagged_batch(2, 1, 1), Ack::Durable).wait().unwrap();
+    append_one(&client, PARTITION, 2, 1, Ack::Durable);
     client.catalog().create_stream("later").wait().unwrap();
     engine.close_blocking().unwrap();
     let (_engine, client) = reopen_and_assert_clean_shutdown(&dir, 1);
     assert!(client.catalog().stream("later").is_some());
-    assert_eq!(client.poll(PARTITION, Poll::first()).wait().unwrap().messages(), 2);
+    assert_eq!(polled(&client, PARTITION, Poll::first()).messages(), 2);
 }
 
 /// The manifest file is made unwritable during the appends, so the stored durable mark stays before
@@ -106,7 +102,7 @@ fn data_can_still_be_polled_and_backed_up_after_ext4_aborts_and_refuses_writes()
             &client,
             TopicConfig { partitions: 2, enforce_fsync, ..TopicConfig::default() },
         );
-        assert!(client.poll(PARTITION, Poll::first()).wait().unwrap().is_empty());
+        assert!(polled(&client, PARTITION, Poll::first()).is_empty());
         let manifest = partition_dir(&data, PARTITION).join("manifest");
         set_immutable(&manifest, true);
         let append = |tag| {
@@ -122,10 +118,8 @@ fn data_can_still_be_polled_and_backed_up_after_ext4_aborts_and_refuses_writes()
         mounted.abort_ext4_journal();
         assert!(append(5).is_err());
         let check = |client: &Client| {
-            assert_same_batches(PARTITION, &sent, &poll_to_end(client, PARTITION, 0, 1 << 20));
-            assert!(
-                client.poll(PartitionId::new(0, 0, 1), Poll::first()).wait().unwrap().is_empty()
-            );
+            assert_stored(client, PARTITION, &sent);
+            assert!(polled(client, PartitionId::new(0, 0, 1), Poll::first()).is_empty());
         };
         let check_with_backup = |client: &Client, name: &str| {
             check(client);
@@ -146,7 +140,7 @@ fn data_can_still_be_polled_and_backed_up_after_ext4_aborts_and_refuses_writes()
         mounted.remount();
         let engine = open().unwrap();
         check(&engine.client());
-        engine.client().append(PARTITION, tagged_batch(6, 1, 100), Ack::Durable).wait().unwrap();
+        append_one(&engine.client(), PARTITION, 6, 100, Ack::Durable);
         engine.close_blocking().unwrap();
     }
 }
@@ -159,9 +153,7 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
     let (disk, _mounted) = small_disk::mount_ext4(&dir, 24);
     let data = disk.join("data");
     let (engine, client) = open_with_topic(&data, 1, TopicConfig::default());
-    for tag in 0..5 {
-        client.append(PARTITION, tagged_batch(tag, 1, 100), Ack::Durable).wait().expect("it fits");
-    }
+    append_each(&client, PARTITION, 0..5, 100, Ack::Durable);
     client.store_offset(PARTITION, CONSUMER, 4, Ack::Durable).wait().expect("it is there");
     let partition = partition_dir(&data, PARTITION);
     set_immutable(&partition, true);
@@ -177,16 +169,14 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
     assert!(engine.client().poll(PARTITION, Poll::first()).wait().is_err());
     drop(engine.close_blocking());
     set_immutable(&partition, false);
-    let engine = builder(&data, 1).open().expect("nothing is in the way");
-    let client = engine.client();
-    assert!(client.poll(PARTITION, Poll::first()).wait().expect("it is served").is_empty());
+    let (engine, client) = open_engine(builder(&data, 1));
+    assert!(polled(&client, PARTITION, Poll::first()).is_empty());
     assert_eq!(client.offset(PARTITION, CONSUMER).wait().expect("it is known"), None);
-    let appended =
-        client.append(PARTITION, tagged_batch(9, 1, 9), Ack::Durable).wait().expect("it fits");
+    let appended = append_one(&client, PARTITION, 9, 9, Ack::Durable);
     assert_eq!(appended.base_offset, 0);
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopen_and_assert_clean_shutdown(&data, 1);
-    assert_eq!(client.poll(PARTITION, Poll::first()).wait().expect("it is served").messages(), 1);
+    assert_eq!(polled(&client, PARTITION, Poll::first()).messages(), 1);
     // A repeated purge also succeeds without a restart, even though the failed purges create
     // incarnations that never get a directory.
     set_immutable(&partition, true);
@@ -195,7 +185,7 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
     }
     set_immutable(&partition, false);
     client.catalog().purge_topic(0, 0).wait().expect("nothing is in the way");
-    assert!(client.poll(PARTITION, Poll::first()).wait().expect("it is served").is_empty());
+    assert!(polled(&client, PARTITION, Poll::first()).is_empty());
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -207,11 +197,11 @@ fn a_topic_linked_to_another_file_system_can_be_purged_and_deleted() {
     fs::create_dir_all(data.join("streams/0/topics")).unwrap();
     symlink(&disk, data.join("streams/0/topics/0")).unwrap();
     let (engine, client) = open_with_topic(&data, 1, TopicConfig::default());
-    client.append(PARTITION, tagged_batch(1, 1, 1), Ack::Written).wait().unwrap();
+    append_one(&client, PARTITION, 1, 1, Ack::Written);
     client.catalog().purge_topic(0, 0).wait().unwrap();
     drop(engine);
     let (_engine, client) = reopen_and_assert_clean_shutdown(&data, 1);
-    assert!(client.poll(PARTITION, Poll::first()).wait().unwrap().is_empty());
+    assert!(polled(&client, PARTITION, Poll::first()).is_empty());
     client.catalog().delete_topic(0, 0).wait().unwrap();
     assert!(!data.join("streams/0/topics/0").is_symlink());
     assert_eq!(file_names(&disk.join("partitions"), "").len(), 2, "both logs are left");
@@ -238,7 +228,7 @@ fn nothing_is_written_to_the_mount_point_of_a_volume_that_has_vanished() {
         mount();
         create().unwrap();
         let new = PartitionId::new(0, 1, 0);
-        client.append(new, tagged_batch(1, 1, 1), Ack::Durable).wait().unwrap();
+        append_one(&client, new, 1, 1, Ack::Durable);
         drop(engine);
         unmount();
     }

@@ -11,9 +11,7 @@ use corelog::{Ack, TopicConfig};
 use corelog_testkit::fuse::{FaultResponse, FuseDisk, Op, Rule};
 use corelog_testkit::small_disk;
 
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, fresh_dir, poll_to_end, tagged_batch,
-};
+use crate::support::*;
 
 /// ext4 with `data=journal` accepts O_DIRECT and buffers the writes, as btrfs does on some kernels.
 #[test]
@@ -53,7 +51,7 @@ fn sectors_above_the_block_size_are_named_and_work_through_the_page_cache() {
     let preferred = || builder(&data, 1).open().unwrap();
     let engine = preferred();
     assert!(engine.opened().without_direct_io);
-    crate::support::create_topic(&engine.client(), TopicConfig::default());
+    create_topic(&engine.client(), TopicConfig::default());
     let append = |tag| {
         let bytes = tagged_batch(tag, 1, 3_000);
         let appended = engine.client().append(PARTITION, bytes.clone(), Ack::Durable).wait();
@@ -65,11 +63,7 @@ fn sectors_above_the_block_size_are_named_and_work_through_the_page_cache() {
     disk.remount();
     let assert_served = || {
         let engine = preferred();
-        assert_same_batches(
-            PARTITION,
-            &sent,
-            &poll_to_end(&engine.client(), PARTITION, 0, 1 << 20),
-        );
+        assert_stored(&engine.client(), PARTITION, &sent);
     };
     assert_served();
 
@@ -106,7 +100,7 @@ fn missing_direct_io_is_an_error_or_a_reported_fallback() {
     assert!(engine.opened().without_direct_io);
     let client = engine.client();
     let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
-    crate::support::create_topic(&client, config);
+    create_topic(&client, config);
     // This file system has no fallocate, so zeros are written.
     let config = TopicConfig {
         segment_bytes: 3 << 20,
@@ -115,8 +109,8 @@ fn missing_direct_io_is_an_error_or_a_reported_fallback() {
     };
     let (_, topic) = client.catalog().create_topic(0, "preallocated", config).wait().unwrap();
     let other = corelog::PartitionId { topic, ..PARTITION };
-    client.append(other, tagged_batch(1, 1, 1), Ack::Written).wait().unwrap();
-    let log = crate::support::partition_dir(&dir, other).join("00000000000000000000.log");
+    append_one(&client, other, 1, 1, Ack::Written);
+    let log = segment_path(&dir, other, 0);
     assert!(fs::read(log).unwrap()[4096..] == vec![0; (3 << 20) - 4096]);
     let append = |tag| {
         let bytes = tagged_batch(tag, 2, 20_000);
@@ -125,14 +119,14 @@ fn missing_direct_io_is_an_error_or_a_reported_fallback() {
         SentBatch { bytes, acknowledgement: appended }
     };
     let sent: Vec<_> = (0..60).map(append).collect();
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+    assert_stored(&client, PARTITION, &sent);
     let stats = client.stats().wait().expect("it is open");
     assert!(!stats.direct_io, "and the statistics say so");
     engine.close_blocking().expect("nothing is wrong");
 
     let engine = preferred().expect("it opens again");
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&engine.client(), PARTITION, 0, 1 << 20));
+    assert_stored(&engine.client(), PARTITION, &sent);
     engine.close_blocking().expect("nothing is wrong");
     drop(mounted);
 }

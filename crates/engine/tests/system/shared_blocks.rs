@@ -8,10 +8,7 @@ use corelog::internal::SyncMethod;
 use corelog::{Ack, Client, Engine, TopicConfig};
 use corelog_testkit::small_disk::{self, MountGuard};
 
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, create_topic, fresh_dir, poll_to_end,
-    tagged_batch,
-};
+use crate::support::*;
 
 fn append(client: &Client, tag: u64) -> Result<SentBatch, String> {
     let bytes = tagged_batch(tag, 1, 100);
@@ -37,7 +34,7 @@ fn assert_survive_a_power_cut(sent: &[SentBatch], engine: Engine, disk: &MountGu
     drop(engine);
     disk.remount();
     let engine = builder(data, 1).open().unwrap();
-    assert_same_batches(PARTITION, sent, &poll_to_end(&engine.client(), PARTITION, 0, 1 << 20));
+    assert_stored(&engine.client(), PARTITION, sent);
 }
 
 #[test]

@@ -8,10 +8,7 @@ use corelog_format::{HeaderValue, OptionsBuilder};
 use corelog_testkit::small_disk::{self, MountGuard};
 use corelog_testkit::wait::until;
 
-use crate::support::{
-    PARTITION, fresh_dir, open_with_topic, small_segments_config, tagged_batch, verified_batches,
-    wait_for_trash_to_shrink_to,
-};
+use crate::support::*;
 
 /// The number of batches per partition, which fills more than ten segments.
 const BATCHES_PER_PARTITION: u64 = 180;
@@ -45,9 +42,7 @@ fn wait_for_free_bytes(mount_point: &Path, bytes: u64, what: &str) {
 }
 
 fn fill_partition(client: &Client, id: PartitionId) {
-    for tag in 0..BATCHES_PER_PARTITION {
-        client.append(id, tagged_batch(tag, 1, BATCH_BYTES), Ack::Written).wait().expect("it fits");
-    }
+    append_each(client, id, 0..BATCHES_PER_PARTITION, BATCH_BYTES, Ack::Written);
     client.flush(id, Ack::Durable).wait().expect("nothing is wrong");
 }
 
@@ -57,11 +52,11 @@ fn open_with_filled_partitions(disk: &TestDisk, partitions: u32) -> (Engine, Cli
     let config = TopicConfig { partitions, ..small_segments_config() };
     let (engine, client) = open_with_topic(&disk.data_dir, 1, config);
     for partition in 0..partitions {
-        let id = PartitionId { partition, ..PARTITION };
+        let id = nth_partition(partition);
         fill_partition(&client, id);
         for tag in (0..BATCHES_PER_PARTITION).step_by(8) {
             let poll = Poll::offset(tag).max_messages(1);
-            assert_eq!(client.poll(id, poll).wait().expect("it is there").messages(), 1);
+            assert_eq!(polled(&client, id, poll).messages(), 1);
         }
     }
     (engine, client)
@@ -70,8 +65,7 @@ fn open_with_filled_partitions(disk: &TestDisk, partitions: u32) -> (Engine, Cli
 /// Polls the first messages of `PARTITION` from disk. Returns the leased records and a copy of
 /// their batches.
 fn lease_and_copy_first_records(client: &Client) -> (Records, Vec<Vec<u8>>) {
-    let records =
-        client.poll(PARTITION, Poll::first().max_bytes(600_000)).wait().expect("it is there");
+    let records = polled(client, PARTITION, Poll::first().max_bytes(600_000));
     let bytes = verified_batches(&records);
     assert!(!bytes.is_empty());
     (records, bytes)
@@ -127,7 +121,7 @@ fn purging_or_deleting_partitions_topics_and_streams_frees_their_space() {
     drop(records);
     wait_for_free_bytes(&disk.mount_point, full + TEN_SEGMENTS_BYTES, "a topic that was deleted");
 
-    crate::support::create_topic(&client, small_segments_config());
+    create_topic(&client, small_segments_config());
     fill_partition(&client, PARTITION);
     let full = free_bytes(&disk.mount_point);
     catalog.delete_stream(0).wait().expect("it is there");

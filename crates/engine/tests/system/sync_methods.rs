@@ -10,10 +10,7 @@ use corelog::{Ack, TopicConfig};
 use corelog_testkit::small_disk::{self, MountGuard};
 use corelog_testkit::wait::until;
 
-use crate::support::{
-    PARTITION, SentBatch, assert_same_batches, builder, create_topic, fresh_dir, poll_to_end,
-    tagged_batch,
-};
+use crate::support::*;
 
 /// If no sync method is configured, the engine measures each one to choose among them. This many
 /// appends are enough to complete those measurements.
@@ -65,11 +62,7 @@ fn check_all_sync_methods(
             crash(disk);
             drop((client, engine));
             disk.remount();
-            assert_same_batches(
-                PARTITION,
-                &sent,
-                &poll_to_end(&open().client(), PARTITION, 0, 1 << 20),
-            );
+            assert_stored(&open().client(), PARTITION, &sent);
             let expected = if journal { &flushes } else { &FLUSH_COUNT_IF_AT_LEAST_ONE_PER_APPEND };
             assert!(expected.contains(&flushed), "{flushed} flushes for {APPENDS} appends");
         }
@@ -121,11 +114,7 @@ fn by_default_the_periodic_sync_makes_a_single_append_durable() {
     disk.cut_power();
     drop((client, engine));
     disk.remount();
-    assert_same_batches(
-        PARTITION,
-        &[SentBatch { bytes, acknowledgement: appended }],
-        &poll_to_end(&open().client(), PARTITION, 0, 1 << 20),
-    );
+    assert_stored(&open().client(), PARTITION, &[SentBatch { bytes, acknowledgement: appended }]);
 }
 
 /// Few kernels can force a btrfs shutdown to simulate a power cut, so this test only counts the

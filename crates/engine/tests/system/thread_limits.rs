@@ -13,18 +13,15 @@ use corelog::{Ack, Client, Engine, Limits, PartitionId, Poll, TopicConfig};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::chosen::runtime_under_test;
-use crate::support::{
-    builder, create_topic, rerun_test_in_child_process, small_limits, tagged_batch,
-    test_dir_if_child_process,
-};
+use crate::support::*;
 
-/// Like [`rerun_test_in_child_process`], as `user` with at most `threads` threads.
-fn rerun_with_limit(test: &str, user: u32, threads: usize) -> Option<PathBuf> {
+/// Like [`rerun_in_child`], as `user` with at most `threads` threads.
+fn rerun_with_limit(user: u32, threads: usize) -> Option<PathBuf> {
     let limit = format!("--nproc={threads}");
     let user = format!("--reuid={user}");
     let capabilities = ["--inh-caps=+dac_override", "--ambient-caps=+dac_override"];
     let wrapper = [&["prlimit", &limit, "setpriv", &user][..], &capabilities].concat();
-    rerun_test_in_child_process(&format!("thread_limits::{test}"), &wrapper)
+    rerun_in_child(&wrapper)
 }
 
 /// Creates `partitions` partitions, and makes durable appends to all of them at once.
@@ -38,7 +35,7 @@ fn create_and_fill_partitions(client: &Client, partitions: u32) {
         }
     }
     for id in ids() {
-        assert_eq!(client.poll(id, Poll::first()).wait().unwrap().messages(), 2);
+        assert_eq!(polled(client, id, Poll::first()).messages(), 2);
     }
 }
 
@@ -62,7 +59,7 @@ fn assert_a_burst_leaves_threads_to_the_program(dir: &Path) {
 
 #[test]
 fn io_threads_fit_the_limit_of_the_user() {
-    let Some(dir) = rerun_with_limit("io_threads_fit_the_limit_of_the_user", 61_011, 100) else {
+    let Some(dir) = rerun_with_limit(61_011, 100) else {
         return;
     };
     assert_a_burst_leaves_threads_to_the_program(&dir);
@@ -103,16 +100,12 @@ fn io_threads_fit_the_limit_of_the_control_group() {
     let group = PidsGroup::create(100);
     let members = group.0.join("cgroup.procs");
     let join = ["sh", "-c", r#"echo $$ >"$0" && exec "$@""#, members.to_str().unwrap()];
-    rerun_test_in_child_process(
-        "thread_limits::io_threads_fit_the_limit_of_the_control_group",
-        &join,
-    );
+    rerun_in_child(&join);
 }
 
 #[test]
 fn an_open_engine_works_although_no_thread_can_be_started() {
-    let test = "an_open_engine_works_although_no_thread_can_be_started";
-    let Some(dir) = rerun_with_limit(test, 61_012, 1_000) else { return };
+    let Some(dir) = rerun_with_limit(61_012, 1_000) else { return };
     let engine = builder(&dir.join("data"), 4).open().unwrap();
     setrlimit(Resource::Nproc, Rlimit { current: Some(1), ..getrlimit(Resource::Nproc) }).unwrap();
     assert_eq!(count_startable_threads(1), 0);
@@ -125,8 +118,7 @@ fn an_open_engine_works_although_no_thread_can_be_started() {
 /// Each limit is reached by another of the threads that startup needs.
 #[test]
 fn with_any_limit_an_engine_works_or_names_the_limit() {
-    let test = "with_any_limit_an_engine_works_or_names_the_limit";
-    let Some(dir) = rerun_with_limit(test, 61_013, 1_000) else { return };
+    let Some(dir) = rerun_with_limit(61_013, 1_000) else { return };
     let mut refusals = 0;
     for threads in 2..24 {
         let limit = Rlimit { current: Some(threads), ..getrlimit(Resource::Nproc) };
@@ -145,8 +137,7 @@ fn with_any_limit_an_engine_works_or_names_the_limit() {
 
 #[test]
 fn the_default_shard_count_fits_the_threads_that_are_left() {
-    let test = "the_default_shard_count_fits_the_threads_that_are_left";
-    let Some(dir) = rerun_with_limit(test, 61_014, 100) else { return };
+    let Some(dir) = rerun_with_limit(61_014, 100) else { return };
     let shards_on_a_large_machine = || {
         let mut resources = Resources::detect();
         (resources.cpus, resources.memory_bytes, resources.open_files) = (256, 1 << 40, 1 << 20);

@@ -14,7 +14,7 @@ use corelog::machine::Runtime;
 use corelog::{Ack, TopicConfig};
 use corelog_testkit::small_disk;
 
-use crate::support::{PARTITION, builder, create_topic, fresh_dir, tagged_batch};
+use crate::support::*;
 
 const KERNEL_TRACEPOINTS: [&str; 4] = [
     "iomap/iomap_dio_rw_begin",
@@ -162,14 +162,13 @@ fn assert_dsync_only_for_overwrites(runtime: Runtime) {
         println!("{case}");
         let builder = builder(&point.join(case), 1).runtime(runtime);
         let builder = builder.journal(journal).journal_bytes(4 << 20);
-        let engine =
-            method.into_iter().fold(builder, |it, way| it.sync_method(way)).open().unwrap();
-        let client = engine.client();
+        let (engine, client) =
+            open_engine(method.into_iter().fold(builder, |it, way| it.sync_method(way)));
         let config =
             TopicConfig { enforce_fsync: true, segment_bytes: 1 << 20, ..TopicConfig::default() };
         create_topic(&client, config);
         for len in [100; SMALL_APPEND_COUNT].into_iter().chain([204_800; 8]) {
-            client.append(PARTITION, tagged_batch(1, 1, len), Ack::Durable).wait().unwrap();
+            append_one(&client, PARTITION, 1, len, Ack::Durable);
             trace.write_control_file("trace_marker", "appended");
         }
         for offset in 0..COMMIT_COUNT as u64 {

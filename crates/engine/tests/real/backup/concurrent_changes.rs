@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,17 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use corelog::internal::{Backup, BackupError, LossId, RepairSource, SourceError};
 use corelog::repair::accept_loss;
 use corelog::{Ack, Bytes, Client};
-use corelog_format::{index_file_name, segment_file_name};
+use corelog_format::index_file_name;
 use corelog_testkit::fifo::BlockingFile;
 use corelog_testkit::wait::until;
 
-use crate::journal_support::{nth_partition, open_engine};
 use crate::replication::{leader_batch_at, open_replica};
 use crate::support::*;
-
-fn segment_path(dir: &Path, segment: u64) -> PathBuf {
-    partition_dir(dir, PARTITION).join(segment_file_name(segment))
-}
 
 /// Starts a backup of `dir/data` to `dir/backup`, which stops after its first segment until the
 /// `BlockingFile` is dropped.
@@ -35,7 +30,9 @@ fn start_stalled_backup(client: &Client, dir: &Path) -> (Backup, BlockingFile) {
 
 /// Waits until the backup has the sealed `segment`. Its next step is to open the segment's index.
 fn wait_until_copied(dir: &Path, segment: u64) {
-    let len = |name| fs::metadata(segment_path(&dir.join(name), segment)).ok().map(|it| it.len());
+    let len = |name| {
+        fs::metadata(segment_path(&dir.join(name), PARTITION, segment)).ok().map(|it| it.len())
+    };
     until("the segment's copy", || ["data", "backup"].map(len), |[source, copy]| source == copy);
 }
 
@@ -49,12 +46,15 @@ fn a_backup_names_and_records_segments_that_vanish_before_or_while_it_runs() {
         let dir = fresh_dir(&format!("backup_vanished_{is_during_backup}"));
         let data = dir.join("data");
         let (_engine, client) = open_with_topic(&data, 1, small_segments_config());
-        for tag in 0..22 {
-            client.append(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Durable).wait().unwrap();
-        }
+        append_each(&client, PARTITION, 0..22, 300_000, Ack::Durable);
         let stalled = is_during_backup.then(|| start_stalled_backup(&client, &dir));
-        fs::remove_file(segment_path(&data, 4)).unwrap();
-        File::options().write(true).open(segment_path(&data, 12)).unwrap().set_len(0).unwrap();
+        fs::remove_file(segment_path(&data, PARTITION, 4)).unwrap();
+        File::options()
+            .write(true)
+            .open(segment_path(&data, PARTITION, 12))
+            .unwrap()
+            .set_len(0)
+            .unwrap();
         let backup = stalled.map_or_else(|| client.backup(dir.join("backup")), |it| it.0);
         let error = backup.wait().unwrap_err();
         let BackupError::Incomplete { shortfall, marker } = error else { panic!("{error}") };
@@ -89,7 +89,7 @@ fn a_truncation_does_not_wait_for_a_backup_and_the_backup_has_the_new_log() {
     drop(stall);
     let (_engine, restored) = reopen_and_assert_clean_shutdown(&backup.wait().unwrap().path, 1);
     let expected = Vec::from_iter(batches(0, 0..6).chain(batches(1, 6..11)));
-    assert!(poll_to_end(&restored, PARTITION, 0, 1 << 20) == expected);
+    assert!(read_all(&restored, PARTITION) == expected);
 }
 
 #[test]
@@ -181,13 +181,11 @@ impl RepairSource for SilentSource {
 fn a_backup_protects_nothing_while_it_waits_for_the_repair_of_damage_that_it_found() {
     let dir = fresh_dir("backup_slow_repair");
     let (_engine, client) = open_with_topic(&dir.join("data"), 1, small_segments_config());
-    for tag in 0..10 {
-        client.append(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Durable).wait().unwrap();
-    }
+    append_each(&client, PARTITION, 0..10, 300_000, Ack::Durable);
     let source = Arc::new(SilentSource::default());
     client.log(PARTITION).set_repair_source(Some(source.clone())).wait().unwrap();
     let (backup, stall) = start_stalled_backup(&client, &dir);
-    fs::remove_file(segment_path(&dir.join("data"), 4)).unwrap();
+    fs::remove_file(segment_path(&dir.join("data"), PARTITION, 4)).unwrap();
     drop(stall);
     until("the repair", || source.0.load(Ordering::SeqCst), |was_asked| *was_asked);
     client.catalog().purge_topic(0, 0).wait().unwrap();

@@ -2,14 +2,13 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
 use std::thread;
 
 use corelog::consumers::ConsumerKey;
-use corelog::{Ack, Client, EngineBuilder, PartitionId, TopicConfig};
+use corelog::{Ack, Client, EngineBuilder, PartitionId};
 use corelog_testkit::wait::until;
 
-use crate::journal_support::{journaled_builder, nth_partition, open_engine};
+use crate::journal_support::journaled_builder;
 use crate::support::*;
 
 /// More partitions than a backup flushes at once.
@@ -20,12 +19,12 @@ type MakeBuilder = fn(&Path, usize) -> EngineBuilder;
 const BUILDERS: [(&str, MakeBuilder); 2] = [("segments", builder), ("journal", journaled_builder)];
 
 fn create_partitions(client: &Client) {
-    create_topic(client, TopicConfig { partitions: PARTITIONS, ..small_segments_config() });
+    create_topic(client, small_partitions(PARTITIONS));
     client.catalog().create_group(0, 0, "workers").wait().unwrap();
 }
 
 fn append(client: &Client, id: PartitionId, len: usize) {
-    client.append(id, tagged_batch(0, 1, len), Ack::Appended).wait().unwrap();
+    append_one(client, id, 0, len, Ack::Appended);
 }
 
 fn end_offset(client: &Client, id: PartitionId) -> u64 {
@@ -56,8 +55,7 @@ fn a_backup_of_a_busy_worker_holds_no_commit_without_its_append() {
             backup.unwrap()
         });
         let (_restored, restored) = reopen_and_assert_clean_shutdown(&backup.path, 1);
-        let [results, audit] =
-            [results, audit].map(|id| poll_to_end(&restored, id, 0, 1 << 20).len() as u64);
+        let [results, audit] = [results, audit].map(|id| read_all(&restored, id).len() as u64);
         let commits = restored.offset(jobs, GROUP).wait().unwrap().unwrap() + 1;
         let steps = [results, audit, commits];
         assert!(results >= audit && audit >= commits && commits + 1 >= results, "{steps:?}");
@@ -81,13 +79,7 @@ fn a_partition_that_is_flushed_late_is_backed_up_without_its_later_changes() {
             client.flush(id, Ack::Durable).wait().unwrap();
         }
         // The backup waits for the second shard after it has flushed `early`.
-        let (release, held) = mpsc::channel::<()>();
-        let (entered, has_entered) = mpsc::channel();
-        drop(engine.run_on_shard(1, move |_| async move {
-            entered.send(()).unwrap();
-            let _ = held.recv();
-        }));
-        has_entered.recv().unwrap();
+        let release = block_shard(&engine, 1);
         append(&client, early, 100);
         let backup = client.backup(dir.join("backup"));
         until("the flush", || client.watermarks(early).wait().unwrap().durable(), |it| *it == 1);
@@ -106,7 +98,7 @@ fn a_partition_that_is_flushed_late_is_backed_up_without_its_later_changes() {
                 assert_eq!(copy.offset(id, GROUP).wait().unwrap(), None);
                 append(&copy, id, 100);
                 copy.flush(id, Ack::Durable).wait().unwrap();
-                assert_eq!(poll_to_end(&copy, id, 0, 1 << 20).len() as u64, len + 1);
+                assert_eq!(read_all(&copy, id).len() as u64, len + 1);
             }
         }
     }

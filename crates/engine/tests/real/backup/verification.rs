@@ -1,25 +1,18 @@
 //! A backup is an independent copy, and every batch in it is verified.
 
-use std::fs::{self, File};
-use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::fs::{self};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use corelog::internal::BackupError;
 use corelog::{Ack, Client, Engine, Poll};
-use corelog_format::segment_file_name;
 
 use crate::support::*;
-
-fn segment_path(dir: &Path, segment: u64) -> PathBuf {
-    partition_dir(dir, PARTITION).join(segment_file_name(segment))
-}
 
 /// Opens a log of 11 messages, whose segments begin at the offsets 0, 4 and 8.
 fn open_three_segments(data: &Path) -> (Engine, Client) {
     let (engine, client) = open_with_topic(data, 1, small_segments_config());
-    for tag in 0..11 {
-        client.append(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Durable).wait().unwrap();
-    }
+    append_each(&client, PARTITION, 0..11, 300_000, Ack::Durable);
     (engine, client)
 }
 
@@ -28,7 +21,7 @@ fn a_backup_on_the_same_file_system_shares_no_file() {
     let dir = fresh_dir("backup_copied");
     let (_engine, client) = open_three_segments(&dir.join("data"));
     let report = client.backup(dir.join("backup")).wait().unwrap();
-    assert_eq!(fs::metadata(segment_path(&report.path, 0)).unwrap().nlink(), 1);
+    assert_eq!(fs::metadata(segment_path(&report.path, PARTITION, 0)).unwrap().nlink(), 1);
     assert!(report.linked_bytes == 0 && report.copied_bytes > 3_300_000, "{report:?}");
 }
 
@@ -39,8 +32,7 @@ fn a_backup_names_flipped_bits_keeps_the_rest_and_fails() {
     let backup = dir.join("backup");
     let (_engine, client) = open_three_segments(&data);
     for segment in [0, 8] {
-        let file = File::options().write(true).open(segment_path(&data, segment)).unwrap();
-        file.write_all_at(&[b'.' ^ 1], 450_000).and_then(|()| file.sync_all()).unwrap();
+        overwrite(&segment_path(&data, PARTITION, segment), 450_000, &[b'.' ^ 1]);
     }
     let error = client.backup(&backup).wait().unwrap_err();
     let BackupError::Incomplete { shortfall, marker } = error else { panic!("{error}") };
@@ -48,7 +40,7 @@ fn a_backup_names_flipped_bits_keeps_the_rest_and_fails() {
     fs::remove_file(marker).unwrap();
     let partial = builder(&backup, 1).open().unwrap();
     for offset in [0, 2, 3, 4, 7, 8, 10] {
-        let records = partial.client().poll(PARTITION, Poll::offset(offset)).wait().unwrap();
+        let records = polled(&partial.client(), PARTITION, Poll::offset(offset));
         assert_eq!(records.first_offset(), Some(offset));
     }
 }

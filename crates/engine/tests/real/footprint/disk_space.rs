@@ -10,7 +10,7 @@ use corelog::{Ack, Engine, Topic, TopicConfig};
 use corelog_format::{INDEX_ENTRY_LEN, index_file_name};
 use corelog_testkit::wait::until;
 
-use crate::support::{builder, fresh_dir, partition_dir};
+use crate::support::*;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -54,7 +54,7 @@ fn a_trim_frees_most_of_a_small_log_unless_its_segment_size_is_set() {
 fn a_size_limit_is_refused_with_the_least_one_that_the_topic_stays_near() {
     let dir = fresh_dir("footprint_size_limit");
     let engine = builder(&dir, 1).open().unwrap();
-    let config = TopicConfig { partitions: 4, ..TopicConfig::default() };
+    let config = default_partitions(4);
     let topic = engine.topic_with("shop", "carts", config.clone()).wait().unwrap();
     let limited = TopicConfig { max_topic_size: Some(MIB), ..config };
     for error in [

@@ -76,7 +76,7 @@ fn a_copy_in_place_of_a_directory_is_neither_read_nor_changed() {
 
         wait_until_partitions_report_removed_files(&client, &[]);
         sent.push(append_tagged_batch(&client, PARTITION, 40));
-        assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+        assert_stored(&client, PARTITION, &sent);
 
         // Closing writes the durable mark, the index and the consumer offsets.
         engine.close_blocking().unwrap();
@@ -153,7 +153,7 @@ fn a_volume_that_is_mounted_late_is_used_if_nothing_was_opened_without_it() {
     client.poll(PARTITION, Poll::first()).wait().unwrap_err();
     replaced.assert_untouched_and_move_back();
     client.reopen_partition(PARTITION).wait().unwrap();
-    assert_same_batches(PARTITION, &sent, &poll_to_end(&client, PARTITION, 0, 1 << 20));
+    assert_stored(&client, PARTITION, &sent);
 }
 
 #[test]
