@@ -379,11 +379,15 @@ impl EngineBuilder {
         events.log_if_cpus_are_unavailable(self.cpus.as_deref().unwrap_or_default(), &usable_cpus);
         let scaled_limits = resources.fit(self.limits.clone(), count);
         if is_reduced || scaled_limits != self.limits {
-            events.log_defaults_scaled_down(&scaled_defaults_for_logging(
-                &resources,
-                count,
-                &scaled_limits,
-            ));
+            events.log_defaults_scaled_down(&ScaledDefaultLimits {
+                memory_bytes: resources.memory_bytes,
+                descriptors: resources.open_files,
+                shards: count,
+                active_files: scaled_limits.active_files,
+                open_files: scaled_limits.open_files,
+                write_bytes: scaled_limits.write_bytes,
+                cache_bytes: scaled_limits.cache_bytes,
+            });
         }
         self.limits = if self.use_larger_cache {
             resources.limits_with_enlarged_cache(scaled_limits, count)
@@ -652,23 +656,4 @@ fn summarize_partition_opens(opened: Vec<PartitionOpenResult>, deferred: usize) 
         |opened: &PartitionOpenResult| opened.1.as_ref().is_ok_and(was_shut_down_cleanly);
     let not_clean = opened.into_iter().filter(|opened| !is_clean(opened)).collect();
     OpenSummary { partitions, deferred, not_clean, ..OpenSummary::default() }
-}
-
-fn scaled_defaults_for_logging(
-    resources: &Resources,
-    shards: usize,
-    limits: &Limits,
-) -> ScaledDefaultLimits {
-    let Limits { active_files, open_files, write_bytes, cache_bytes, .. } = *limits;
-    let memory_bytes = resources.memory_bytes;
-    let descriptors = resources.open_files;
-    ScaledDefaultLimits {
-        machine_memory_bytes: memory_bytes,
-        descriptor_limit: descriptors,
-        shards,
-        active_segment_files_max: active_files,
-        open_files_max: open_files,
-        write_buffer_bytes: write_bytes,
-        cache_bytes,
-    }
 }

@@ -22,6 +22,7 @@ use crate::api::tail::FetchBudget;
 use crate::data_dir::lock::DirLock;
 use crate::jobs::run::{self, ReplySlot, RunError};
 use crate::jobs::user_tasks::{EnqueueError, JobQueue};
+use crate::lifecycle::partition_opener::wait_retrying_while_busy;
 use crate::lifecycle::reconcile::EnginePhase;
 use crate::limits::BUSY_RETRY_DELAY;
 
@@ -317,14 +318,6 @@ fn close_shards(shards: &Shards) -> Vec<Result<CloseReport, ControlError>> {
         }
     };
     let calls: Vec<_> = (0..shards.count()).map(|shard| (shard, request_close(shard))).collect();
-    let wait = |(shard, mut call): (usize, corelog_shard::Call<CloseReport, ControlError>)| loop {
-        match call.wait() {
-            Err(ControlError::Unavailable(Unavailable::Busy)) => {
-                thread::sleep(BUSY_RETRY_DELAY);
-                call = request_close(shard);
-            }
-            other => return other,
-        }
-    };
+    let wait = |(shard, call)| wait_retrying_while_busy(call, || request_close(shard));
     calls.into_iter().map(wait).collect()
 }

@@ -10,12 +10,12 @@ use super::{EventLogger, emit};
 
 /// The fields of the event `defaults_scaled`: the machine's limits, and the engine's after scaling.
 pub(crate) struct ScaledDefaultLimits {
-    pub(crate) machine_memory_bytes: usize,
-    pub(crate) descriptor_limit: usize,
+    pub(crate) memory_bytes: usize,
+    pub(crate) descriptors: usize,
     pub(crate) shards: usize,
-    pub(crate) active_segment_files_max: usize,
-    pub(crate) open_files_max: usize,
-    pub(crate) write_buffer_bytes: usize,
+    pub(crate) active_files: usize,
+    pub(crate) open_files: usize,
+    pub(crate) write_bytes: usize,
     pub(crate) cache_bytes: usize,
 }
 
@@ -81,17 +81,13 @@ impl EventLogger {
 
     pub(crate) fn log_defaults_scaled_down(&self, scaled: &ScaledDefaultLimits) {
         let ScaledDefaultLimits {
-            machine_memory_bytes: memory_bytes,
-            descriptor_limit: descriptors,
+            memory_bytes,
+            descriptors,
             shards,
-            ..
-        } = *scaled;
-        let ScaledDefaultLimits {
-            active_segment_files_max: active_files,
-            open_files_max: open_files,
-            write_buffer_bytes: write_bytes,
+            active_files,
+            open_files,
+            write_bytes,
             cache_bytes,
-            ..
         } = *scaled;
         emit!(self, "defaults_scaled", "corelog::engine", INFO,
             { memory_bytes, descriptors, shards,
