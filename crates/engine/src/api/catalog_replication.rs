@@ -7,7 +7,7 @@ use corelog_shard::PartitionId;
 use crate::api::catalog::Catalog;
 use crate::api::engine_control::EngineControl;
 use crate::api::pending_change::Change;
-use crate::catalog::{CatalogModel, ChangeError, ChangePlan};
+use crate::catalog::{CatalogModel, ChangeError, PlanResult};
 
 pub(super) type ProposalHandler = Arc<dyn Fn(Proposal) + Send + Sync>;
 
@@ -26,7 +26,7 @@ pub struct Planned {
 impl Proposal {
     pub(super) fn new<T: Send + 'static>(
         control: &Arc<EngineControl>,
-        plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
+        plan: impl FnOnce(&CatalogModel) -> PlanResult<T> + Send + 'static,
     ) -> (Proposal, oneshot::Receiver<Result<T, ChangeError>>) {
         let (done, receiver) = oneshot::channel();
         let control = Arc::clone(control);

@@ -14,6 +14,7 @@ use crate::api::stats::EngineStats;
 use crate::api::topic_creations::JoinableCreations;
 use crate::catalog::{
     CatalogHandle, CatalogModel, CatalogQueueError, CatalogWriter, ChangeError, ChangePlan,
+    PlanResult,
 };
 use crate::jobs::user_tasks::JobQueue;
 use crate::lifecycle::backup::BackupLock;
@@ -78,7 +79,7 @@ impl EngineControl {
     pub(crate) fn submit_catalog_change<T: Send + 'static>(
         &self,
         target: ChangeTarget,
-        plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
+        plan: impl FnOnce(&CatalogModel) -> PlanResult<T> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError> {
         let committer = self.change_committer();
         let plan = move |model: &CatalogModel| {
@@ -106,7 +107,7 @@ impl EngineControl {
     fn submit_commit_job<S, T: Send + 'static>(
         &self,
         target: ChangeTarget,
-        plan: impl FnOnce(&CatalogModel) -> Result<(S, ChangePlan), ChangeError> + Send + 'static,
+        plan: impl FnOnce(&CatalogModel) -> PlanResult<S> + Send + 'static,
         complete: fn(S, &CatalogModel, &mut ChangePlan) -> T,
     ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError>
     where
@@ -244,7 +245,7 @@ impl ChangeCommitter {
         &self,
         writer: &CatalogWriter,
         in_flight: ChangeInFlight,
-        plan: impl FnOnce(&CatalogModel) -> Result<(S, ChangePlan), ChangeError>,
+        plan: impl FnOnce(&CatalogModel) -> PlanResult<S>,
         complete: fn(S, &CatalogModel, &mut ChangePlan) -> T,
     ) -> Result<(T, Vec<FailedPartition>), ChangeError> {
         let reconciler = &self.reconciler;

@@ -8,7 +8,7 @@ use corelog_io::counted::Mutex;
 
 use crate::api::changes_in_flight::ChangeTarget;
 use crate::api::engine_control::{ChangeCommitter, EngineControl, first_failure};
-use crate::catalog::{CatalogModel, CatalogWriter, ChangeError, ChangePlan};
+use crate::catalog::{CatalogModel, CatalogWriter, ChangeError, ChangePlan, PlanResult};
 
 /// The most creations that one job of the catalog's thread takes.
 const CREATIONS_PER_JOB_MAX: usize = 64;
@@ -29,7 +29,7 @@ struct Request<T, F> {
 impl<T, F> Creation for Request<T, F>
 where
     T: Send,
-    F: Fn(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send,
+    F: Fn(&CatalogModel) -> PlanResult<T> + Send,
 {
     fn plan(&mut self, model: &CatalogModel) -> Result<ChangePlan, ChangeError> {
         let (response, plan) = (self.plan)(model)?;
@@ -66,7 +66,7 @@ impl EngineControl {
     /// Like [`EngineControl::submit_catalog_change`], for a change that may create a topic.
     pub(crate) fn submit_topic_creation<T: Send + 'static>(
         &self,
-        plan: impl Fn(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
+        plan: impl Fn(&CatalogModel) -> PlanResult<T> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError> {
         let (done, response) = oneshot::channel();
         self.queue_creation(Box::new(Request { plan, response: None, done }))?;

@@ -110,14 +110,13 @@ impl CatalogModel {
             Row::DirectoriesCreatedBelowIncarnation(self.dirs_created_below_incarnation),
             Row::JournalFileCount(self.journal_file_count()),
         ];
-        let (renamed, conflicting_groups) = Default::default();
         let mut merger = Merger {
             newer_side: newer,
             deleted_incarnations: deleted,
             resolve_conflict,
             rows,
-            old_and_new_names: renamed,
-            conflicting_groups,
+            old_and_new_names: Default::default(),
+            conflicting_groups: Default::default(),
         };
         for (stream, name) in merger.merge_items(Some(&self.streams), Some(&remote.streams)) {
             let record = Some(StreamRecord { name, ..stream.winning_version.0.record.clone() });

@@ -201,8 +201,8 @@ impl CatalogWriter {
     /// all threads. The caller must still open and remove the affected partitions.
     pub(crate) fn commit_change<T>(
         &self,
-        plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError>,
-    ) -> Result<(T, ChangePlan), ChangeError> {
+        plan: impl FnOnce(&CatalogModel) -> PlanResult<T>,
+    ) -> PlanResult<T> {
         // Only this thread changes the model, so the plan stays valid after the read lock is
         // released.
         let (value, plan) = plan(&self.model())?;

@@ -15,8 +15,8 @@ fn open(path: &Path) -> Result<CatalogHandle, CatalogError> {
 /// Makes a change on the catalog's thread and waits for it.
 fn commit_change<T: Send + 'static>(
     catalog: &CatalogHandle,
-    plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
-) -> Result<(T, ChangePlan), ChangeError> {
+    plan: impl FnOnce(&CatalogModel) -> PlanResult<T> + Send + 'static,
+) -> PlanResult<T> {
     let (done, receiver) = mpsc::channel();
     catalog.submit(move |writer| drop(done.send(writer.commit_change(plan)))).unwrap();
     receiver.recv().unwrap()

@@ -56,10 +56,9 @@ pub(super) enum BackgroundOpenPriority {
 impl DeferredPartitionOpener {
     pub(super) fn new(shards: Shards) -> Self {
         let (wakeup, wakeup_receiver) = mpsc::sync_channel(1);
-        let (deferred, sweep_queues) = Default::default();
         let state = DeferredOpenerState {
-            unopened_partitions: deferred,
-            background_queues_by_priority: sweep_queues,
+            unopened_partitions: Default::default(),
+            background_queues_by_priority: Default::default(),
             catalog_update_pending_since: None,
             wakeup_receiver: Some(wakeup_receiver),
             thread: None,

@@ -37,14 +37,13 @@ pub(crate) struct Trash {
 
 impl Trash {
     pub(crate) fn new(dir: DataDir, jobs: CatalogJobQueue, events: EventLogger) -> Trash {
-        let (stop, completed_deletions, remover) = Default::default();
         Trash {
             dir,
             jobs,
             events,
-            stop_requested: stop,
-            completed_deletions,
-            removal_thread: remover,
+            stop_requested: Default::default(),
+            completed_deletions: Default::default(),
+            removal_thread: Default::default(),
         }
     }
 

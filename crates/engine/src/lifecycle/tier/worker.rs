@@ -127,7 +127,6 @@ impl TierWorker {
         let jobs = catalog.jobs();
         let catalog_change_count = Arc::clone(&catalog.change_count);
         let is_new = new_data_dir::mark_if_new(&dir, &catalog.model()).into();
-        let (published_change_count, status) = Default::default();
         let state = Arc::new(WorkerState {
             tier,
             dir,
@@ -135,9 +134,9 @@ impl TierWorker {
             jobs,
             catalog_change_count,
             events,
-            first_unpublished_change_number: published_change_count,
+            first_unpublished_change_number: Default::default(),
             is_new_data_dir: is_new,
-            status,
+            status: Default::default(),
         });
         if is_paused || state.data_dir_contains(READ_ONLY_FILE) {
             state.status().is_read_only = true;
