@@ -39,6 +39,15 @@ fn create_stream_and_topic(
         .created_partitions
 }
 
+/// Creates a consumer group in topic 0 of `stream`, and returns its stream, topic and group IDs.
+fn create_group(catalog: &CatalogHandle, stream: u32, name: &'static str) -> (u32, u32, u32) {
+    let [stream, topic] = [stream, 0].map(Identifier::Numeric);
+    let plan = move |model: &CatalogModel| {
+        model.plan_create_group(stream, topic, name, InitialHold::Everywhere, 3)
+    };
+    commit_change(catalog, plan).unwrap().0
+}
+
 fn entries(catalog: &CatalogHandle) -> Vec<PartitionEntry> {
     catalog.model().partition_entries()
 }
@@ -51,16 +60,7 @@ fn created_items_survive_a_reopen_and_have_unique_incarnations() {
     assert_eq!(entries(&catalog), []);
     let first = create_stream_and_topic(&catalog, "first", 3);
     let second = create_stream_and_topic(&catalog, "second", 1_000);
-    let (group, _) = commit_change(&catalog, |model| {
-        model.plan_create_group(
-            Identifier::Numeric(1),
-            Identifier::Numeric(0),
-            "readers",
-            InitialHold::Everywhere,
-            3,
-        )
-    })
-    .unwrap();
+    let group = create_group(&catalog, 1, "readers");
     assert_eq!((first.len(), second.len(), group), (3, 1_000, (1, 0, 0)));
     assert!(first.iter().all(|entry| entry.config.enforce_fsync));
     let before = format!("{:?}", catalog.model());
@@ -105,17 +105,7 @@ fn loading_the_rows_of_a_model_reproduces_the_model() {
     commit_change(&catalog, |model| model.plan_create_stream("empty", 1)).unwrap();
     create_stream_and_topic(&catalog, "third", 2);
     for name in ["readers", "others"] {
-        let stream = Identifier::Numeric(2);
-        let made = move |model: &CatalogModel| {
-            model.plan_create_group(
-                stream,
-                Identifier::Numeric(0),
-                name,
-                InitialHold::Everywhere,
-                3,
-            )
-        };
-        commit_change(&catalog, made).unwrap();
+        create_group(&catalog, 2, name);
     }
     commit_change(&catalog, |model| model.plan_delete_stream(Identifier::Numeric(0))).unwrap();
     let again = CatalogModel::load(catalog.model().rows(), Arc::default()).unwrap();
@@ -139,16 +129,7 @@ fn a_deleted_stream_stays_deleted_after_a_reopen() {
     let catalog = open(&path).unwrap();
     create_stream_and_topic(&catalog, "first", 3);
     let kept = create_stream_and_topic(&catalog, "second", 2);
-    commit_change(&catalog, |model| {
-        model.plan_create_group(
-            Identifier::Numeric(0),
-            Identifier::Numeric(0),
-            "readers",
-            InitialHold::Everywhere,
-            3,
-        )
-    })
-    .unwrap();
+    create_group(&catalog, 0, "readers");
     commit_change(&catalog, |model| model.plan_delete_stream(Identifier::Numeric(0))).unwrap();
     drop(catalog);
     let catalog = open(&path).unwrap();

@@ -18,6 +18,16 @@ fn topic_options(partitions: u32) -> TopicOptions {
     TopicConfig { partitions, ..TopicConfig::default() }.into()
 }
 
+/// Plans a topic in stream 0.
+fn plan_topic(model: &CatalogModel, name: &str, partitions: u32) -> PlanResult<(u32, u32)> {
+    model.plan_create_topic(id(0), name, &topic_options(partitions), 1)
+}
+
+/// Plans a consumer group in topic 0 of stream 0.
+fn plan_group(model: &CatalogModel, name: &str) -> PlanResult<(u32, u32, u32)> {
+    model.plan_create_group(id(0), id(0), name, InitialHold::Everywhere, 1)
+}
+
 /// Plans a change and applies its rows to `model`.
 fn apply_change<T>(
     model: &mut CatalogModel,
@@ -78,14 +88,8 @@ fn names_are_free_text_of_one_to_255_bytes_and_unique() {
     assert_rejected(model.plan_create_stream("", 1), &["name"]);
     assert_rejected(model.plan_create_stream("s", 1), &["stream 0", "\"s\"", "choose another"]);
     assert_rejected(model.plan_rename_stream(id(1), "s"), &["stream 0"]);
-    assert_rejected(
-        model.plan_create_topic(id(0), "t", &topic_options(1), 1),
-        &["topic 0", "\"t\""],
-    );
-    assert_rejected(
-        model.plan_create_group(id(0), id(0), &longer, InitialHold::Everywhere, 1),
-        &["256"],
-    );
+    assert_rejected(plan_topic(&model, "t", 1), &["topic 0", "\"t\""]);
+    assert_rejected(plan_group(&model, &longer), &["256"]);
     // A topic in another stream may have the same name.
     apply_change(&mut model, |m| m.plan_create_topic(id(1), "t", &topic_options(1), 1));
     apply_change(&mut model, |m| m.plan_rename_stream(id(0), "s"));
@@ -122,12 +126,8 @@ fn partitions_are_added_and_removed_at_the_highest_partition_numbers() {
         assert_rejected(model.plan_add_partitions(id(0), id(0), count, 1), &["1 to 1000"]);
         assert_rejected(model.plan_remove_partitions(id(0), id(0), count), &["1 to 1000"]);
     }
-    assert_rejected(
-        model.plan_create_topic(id(0), "u", &topic_options(1_001), 1),
-        &["1001", "0 to 1000"],
-    );
-    let (_, empty) =
-        apply_change(&mut model, |m| m.plan_create_topic(id(0), "none", &topic_options(0), 1));
+    assert_rejected(plan_topic(&model, "u", 1_001), &["1001", "0 to 1000"]);
+    let (_, empty) = apply_change(&mut model, |m| plan_topic(m, "none", 0));
     assert!(empty.created_partitions.is_empty());
 }
 
@@ -165,9 +165,7 @@ fn a_topic_size_limit_is_divided_among_its_partitions() {
 #[test]
 fn adding_partitions_to_a_topic_without_a_size_limit_notifies_only_the_new_ones() {
     let mut model = model_with_a_topic();
-    apply_change(&mut model, |m| {
-        m.plan_create_group(id(0), id(0), "g", InitialHold::Everywhere, 1)
-    });
+    apply_change(&mut model, |m| plan_group(m, "g"));
     let (_, more) = apply_change(&mut model, |m| m.plan_add_partitions(id(0), id(0), 2, 1));
     let notified: Vec<_> =
         more.retention_and_group_updates.iter().map(|(id, _)| id.partition).collect();
@@ -194,7 +192,7 @@ fn batches_are_routed_by_partition_id_by_key_hash_or_round_robin() {
     assert_eq!(round, [0, 1, 2, 0, 1, 2, 0]);
     assert_eq!(model.choose_partition(id(0), id(5), &Partitioning::Balanced), None);
     let mut model = model_with_a_topic();
-    apply_change(&mut model, |m| m.plan_create_topic(id(0), "none", &topic_options(0), 1));
+    apply_change(&mut model, |m| plan_topic(m, "none", 0));
     for partitioning in [Partitioning::Balanced, key(b"a"), Partitioning::PartitionId(0)] {
         assert_eq!(model.choose_partition(id(0), name("none"), &partitioning), None);
     }
@@ -216,17 +214,11 @@ fn a_topic_has_at_most_a_million_partitions() {
 fn the_numbers_of_topics_and_streams_are_limited() {
     let mut model = model_with_a_topic();
     for number in 1..TOPICS_PER_STREAM_MAX {
-        apply_change(&mut model, |m| {
-            m.plan_create_topic(id(0), &number.to_string(), &topic_options(0), 1)
-        });
+        apply_change(&mut model, |m| plan_topic(m, &number.to_string(), 0));
     }
-    assert_rejected(
-        model.plan_create_topic(id(0), "more", &topic_options(0), 1),
-        &["4096 topics per stream"],
-    );
+    assert_rejected(plan_topic(&model, "more", 0), &["4096 topics per stream"]);
     apply_change(&mut model, |m| m.plan_delete_topic(id(0), id(17)));
-    let ((_, topic), _) =
-        apply_change(&mut model, |m| m.plan_create_topic(id(0), "more", &topic_options(0), 1));
+    let ((_, topic), _) = apply_change(&mut model, |m| plan_topic(m, "more", 0));
     assert_eq!(topic, 17);
     for number in 1..STREAMS_MAX {
         let record = Some(StreamRecord { created_us: 1, name: number.to_string().into() });
@@ -238,9 +230,7 @@ fn the_numbers_of_topics_and_streams_are_limited() {
 #[test]
 fn a_purge_creates_new_incarnations_and_keeps_groups_and_creation_times() {
     let mut model = model_with_a_topic();
-    apply_change(&mut model, |m| {
-        m.plan_create_group(id(0), id(0), "g", InitialHold::Everywhere, 1)
-    });
+    apply_change(&mut model, |m| plan_group(m, "g"));
     let before = model.partition_entries();
     let (_, purge) = apply_change(&mut model, |m| m.plan_purge_stream(id(0)));
     assert_eq!(purge.ended_incarnations.len(), 3);
@@ -257,9 +247,7 @@ fn a_purge_creates_new_incarnations_and_keeps_groups_and_creation_times() {
 fn a_group_id_is_never_reused() {
     let mut model = model_with_a_topic();
     for number in 0..3 {
-        let (made, _) = apply_change(&mut model, |m| {
-            m.plan_create_group(id(0), id(0), "g", InitialHold::Everywhere, 1)
-        });
+        let (made, _) = apply_change(&mut model, |m| plan_group(m, "g"));
         assert_eq!(made, (0, 0, number));
         let (_, deletion) =
             apply_change(&mut model, |m| m.plan_delete_group(id(0), id(0), name("g")));
@@ -275,13 +263,8 @@ fn a_group_id_is_never_reused() {
                 .all(|(_, topic_state)| topic_state.groups.is_empty())
         );
     }
-    apply_change(&mut model, |m| {
-        m.plan_create_group(id(0), id(0), "g", InitialHold::Everywhere, 1)
-    });
-    assert_rejected(
-        model.plan_create_group(id(0), id(0), "g", InitialHold::Everywhere, 1),
-        &["consumer group 3"],
-    );
+    apply_change(&mut model, |m| plan_group(m, "g"));
+    assert_rejected(plan_group(&model, "g"), &["consumer group 3"]);
     let (_, deletion) = apply_change(&mut model, |m| m.plan_delete_topic(id(0), id(0)));
     assert!(deletion.rows.iter().any(|row| matches!(row, Row::Group { id: 3, record: None, .. })));
 }
