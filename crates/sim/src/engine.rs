@@ -381,11 +381,14 @@ fn open_mode(world: &World, partition: usize, report: &OpenReport, end: u64) -> 
 fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
     let oracle = &world.partitions[partition].oracle;
     let expects_damage = oracle.borrow().expects_damage();
+    let record_return_of_trimmed_files = |missing| {
+        let files = file_damage::segment_offsets_and_lengths(world, partition);
+        oracle.borrow_mut().record_return_of_trimmed_files(&files, missing);
+    };
     if report.damage.first() == Some(&OpenDamage::Manifest)
         && world.injected_faults.borrow().has_errors_for_op(IoOp::Remove)
     {
-        let files = file_damage::segment_offsets_and_lengths(world, partition);
-        oracle.borrow_mut().record_return_of_trimmed_files(&files);
+        record_return_of_trimmed_files(None);
     }
     for damage in &report.damage {
         match damage {
@@ -407,7 +410,7 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
                 if report.damage[0] == OpenDamage::Manifest
                     && oracle.borrow().may_have_been_trimmed(*offset) =>
             {
-                oracle.borrow_mut().record_start_offset_lost_with_manifest(*offset);
+                record_return_of_trimmed_files(Some(*offset));
             }
             // The partition's creation failed halfway, leaving no log and a manifest that could not
             // be read. The missing segment never held a message.

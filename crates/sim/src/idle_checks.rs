@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use corelog_format::FileKind;
 use corelog_io::sim::Sim;
 use corelog_io::{BLOCK, Clock, Platform};
 
@@ -62,10 +63,8 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
             part.oracle.borrow_mut().set_retention_rule(rule);
         }
     }
-    let newest_segment = || {
-        let segments = file_damage::segment_offsets_and_lengths(world, partition);
-        segments.into_iter().map(|(first, _)| first).max()
-    };
+    let newest_segment =
+        || file_damage::files_with_first_offsets(world, partition, FileKind::Log).pop();
     let newest_before = newest_segment();
     let mut passes = 0;
     while let Some(result) = handle.apply_retention(rule).await

@@ -27,6 +27,8 @@ pub(super) struct KnownDamage {
     /// Each entry is a segment's first offset and a damaged byte range of its file.
     damaged_bytes_by_segment: Vec<(u64, Range<u64>)>,
     segment_first_offsets: BTreeSet<u64>,
+    /// The offsets of removed segments that follow a trimmed file which has returned.
+    pub(super) holes_among_trimmed_files: Vec<Range<u64>>,
     /// Recovery may truncate the log from this offset, because it treats damage above the durable
     /// mark as a torn tail. This holds until a recovery finishes: an interrupted one may already
     /// have truncated the log, and then moved the mark past that offset by replaying the journal.
@@ -42,7 +44,9 @@ pub(super) struct KnownDamage {
 
 impl KnownDamage {
     pub(super) fn has_any(&self) -> bool {
-        !self.damaged_bytes_by_segment.is_empty() || !self.offsets_lost_from_journal.is_empty()
+        !self.damaged_bytes_by_segment.is_empty()
+            || !self.offsets_lost_from_journal.is_empty()
+            || !self.holes_among_trimmed_files.is_empty()
     }
 
     /// Whether a read error has hidden the rest of a segment from a recovery.
@@ -57,12 +61,6 @@ impl KnownDamage {
             .into_iter()
             .chain(loss)
             .fold(guaranteed_end, u64::min)
-    }
-
-    /// Returns the first offsets of the segments that begin at or before `offset`, followed by
-    /// `offset` itself.
-    pub(super) fn segment_boundaries_up_to(&self, offset: u64) -> Vec<u64> {
-        self.segment_first_offsets.range(..=offset).copied().chain([offset]).collect()
     }
 
     /// Of the segments that were deleted, only the damaged ones are known. A poll may report such
@@ -210,7 +208,7 @@ impl Oracle {
 
     /// Returns the base offset of the first batch in `segment` that ends after `position`, or else
     /// the end of its known batches.
-    fn first_offset_affected_by_damage_at(&self, segment: u64, position: u64) -> u64 {
+    pub(super) fn first_offset_affected_by_damage_at(&self, segment: u64, position: u64) -> u64 {
         let mut last = segment;
         for (base, end, bytes) in self.batch_offsets_and_byte_ranges(segment) {
             if bytes.end > position {
@@ -256,7 +254,7 @@ impl Oracle {
     }
 
     /// Whether damage may hide the message at `offset`: its segment is damaged at or before its
-    /// batch, or a journal lost it.
+    /// batch, a journal lost it, or its trimmed segment was removed.
     fn may_be_hidden_by_damage(&self, offset: u64) -> bool {
         let segment = self.damage.first_offset_of_segment_containing(offset);
         let batch = self.batch_offsets_and_byte_ranges(segment).find(|(_, end, _)| *end > offset);
@@ -265,6 +263,7 @@ impl Oracle {
         let end = batch.map_or(u64::MAX, |(_, _, bytes)| bytes.end);
         self.damage.damaged_byte_ranges_in(segment).any(|damaged| damaged.start < end)
             || self.damage.offsets_lost_from_journal.iter().any(|lost| lost.contains(&offset))
+            || self.damage.holes_among_trimmed_files.iter().any(|hole| hole.contains(&offset))
     }
 
     /// Checks that injected damage explains the corruption that a poll reported.

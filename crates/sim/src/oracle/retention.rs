@@ -105,33 +105,29 @@ impl Oracle {
             || rule.is_some()
     }
 
-    /// Records that the manifest is lost while files of trimmed segments remain. The log may appear
-    /// to begin at any of them, with a hole at `offset`.
-    pub(crate) fn record_start_offset_lost_with_manifest(&mut self, offset: u64) {
-        self.lower_start_offset_to(0);
-        // Any segment before the hole may be partly missing.
-        for segment in self.damage.segment_boundaries_up_to(offset) {
-            self.record_damage(segment, 0..u64::MAX);
-        }
-    }
-
     /// Allows the start to move back to the oldest of `files`, given as first offset and length. Its
     /// removal may have failed, and only the lost manifest recorded that it was trimmed. The trimmed
-    /// batches whose files were removed are then a hole.
-    pub(crate) fn record_return_of_trimmed_files(&mut self, files: &[(u64, u64)]) {
-        let start = self.retention.segment_start_offset;
-        for &(segment, len) in files {
-            let is_trimmed = files.iter().any(|(next, _)| (segment + 1..=start).contains(next));
-            if is_trimmed && self.batch_at(segment, len).is_some() {
-                self.record_damage(segment, len..u64::MAX);
+    /// batches whose files were removed are then holes. Recovery may have reported one of them, at
+    /// `missing`, which can be above the last reported start if a crash interrupted the trim.
+    pub(crate) fn record_return_of_trimmed_files(
+        &mut self,
+        files: &[(u64, u64)],
+        missing: Option<u64>,
+    ) {
+        let firsts = || files.iter().map(|(first, _)| *first);
+        let mut holes = Vec::new();
+        for (&(segment, len), next) in files.iter().zip(firsts().skip(1)) {
+            let is_trimmed = next <= self.retention.segment_start_offset;
+            if (is_trimmed && self.batch_at(segment, len).is_some()) || Some(next) <= missing {
+                holes.push(self.first_offset_affected_by_damage_at(segment, len)..next);
             }
         }
-        files.iter().for_each(|(first, _)| self.lower_start_offset_to(*first));
-    }
-
-    fn lower_start_offset_to(&mut self, first: u64) {
-        self.retention.start_offset = self.retention.start_offset.min(first);
-        self.retention.segment_start_offset = self.retention.segment_start_offset.min(first);
+        holes.extend(missing.map(|at| at..firsts().find(|first| *first > at).unwrap_or(at)));
+        self.damage.holes_among_trimmed_files.extend(holes);
+        for first in firsts().chain(missing) {
+            self.retention.start_offset = self.retention.start_offset.min(first);
+            self.retention.segment_start_offset = self.retention.segment_start_offset.min(first);
+        }
     }
 
     /// Returns the log's start, as last reported.

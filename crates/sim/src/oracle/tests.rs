@@ -300,6 +300,21 @@ fn a_poll_may_report_damage_that_a_concurrent_trim_deletes() {
     check(1, 0..=2, 1).expect_err("the resume offset does not skip the damage");
 }
 
+#[test]
+fn a_hole_among_trimmed_files_hides_only_its_own_offsets_and_is_no_unreadable_tail() {
+    for (start, missing) in [(2, None), (0, Some(1))] {
+        let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+        oracle.set_segment_first_offsets([0, 2].into());
+        oracle.record_trim_request(2);
+        oracle.record_trim(start, 99).unwrap();
+        let first_batch_len = oracle.batch_offsets_times_and_positions(0)[1].2;
+        oracle.record_return_of_trimmed_files(&[(0, first_batch_len), (2, 0)], missing);
+        let may_skip = [0, 1, 2].map(|at| oracle.check_skipped_offsets(at..at + 1).is_ok());
+        assert_eq!((oracle.start_offset(), may_skip), (0, [false, true, false]));
+        assert!(!oracle.damage.has_unreadable_tail());
+    }
+}
+
 fn consumer_key(id: u32) -> ConsumerKey {
     ConsumerKey::numbered(id)
 }
