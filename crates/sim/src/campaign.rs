@@ -34,12 +34,7 @@ pub struct CampaignResult {
 
 impl Campaign {
     /// Runs the seeds in order, each on one thread. No seed is started after the first failure.
-    pub fn run(&self) -> CampaignResult {
-        self.run_scenario(Scenario::Storage)
-    }
-
-    /// [`Campaign::run`] for any scenario.
-    pub fn run_scenario(&self, scenario: Scenario) -> CampaignResult {
+    pub fn run(&self, scenario: Scenario) -> CampaignResult {
         let next = AtomicU64::new(self.first_seed);
         let stop = AtomicBool::new(false);
         let outcome = Mutex::new(CampaignResult {

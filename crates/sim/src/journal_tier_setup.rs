@@ -1,4 +1,4 @@
-//! Starts the journal and the tiering of a single shard, as the engine does.
+//! Starts a single shard with its journal and its tiering, as the engine does.
 
 use std::cell::Cell;
 use std::error::Error;
@@ -6,11 +6,38 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use corelog_format::tier::{Owner, RemoteCatalog, RemotePartition};
-use corelog_format::{JOURNAL_BYTES_MIN, JOURNAL_RING_AT};
-use corelog_io::sim::{Event, Sim};
+use corelog_format::{FileKind, JOURNAL_BYTES_MIN, JOURNAL_RING_AT, parse_file_name};
+use corelog_io::sim::{Event, Sim, SimPlatform};
 use corelog_io::{Clock, Disk, IoOp, Platform, Spawn};
-use corelog_shard::Shards;
-use corelog_storage::{Bucket, JournalConfig, TierError};
+use corelog_shard::{Client, ClientLimits, CopyOut, PartitionId, Shard, ShardLimits, Shards};
+use corelog_storage::{Bucket, JournalConfig, Location, SharedLimits, TierError};
+
+pub(crate) const PARTITION_ID: PartitionId = PartitionId::new(0, 0, 0);
+
+pub(crate) fn location(dir: &str, incarnation: u64) -> Location {
+    Location { root: "/".into(), dir: dir.into(), partition_id: 0, incarnation }
+}
+
+/// Returns the first offset of the segment at `path`, if that is one in `dir`.
+pub(crate) fn segment_offset_in(dir: &str, path: &Path) -> Option<u64> {
+    let (segment, kind) = parse_file_name(path.strip_prefix(dir).ok()?.to_str()?)?;
+    (kind == FileKind::Log).then_some(segment)
+}
+
+/// Starts one shard, after `configure` has seen it.
+pub(crate) fn start_shard(
+    sim: &Sim,
+    limits: SharedLimits,
+    configure: impl FnOnce(&Shard<SimPlatform, CopyOut>),
+) -> (Shards, Client) {
+    let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
+    let endpoint = endpoints.into_iter().next().expect("one shard has one endpoint");
+    let shard = Shard::new(endpoint, sim.platform().clone(), CopyOut, limits);
+    configure(&shard);
+    sim.platform().spawn().spawn(shard.run());
+    let client = shards.client(&ClientLimits::default());
+    (shards, client)
+}
 
 /// Claims the bucket for one partition in the background. `store_owner` persists the owner record.
 pub(crate) fn claim_bucket(

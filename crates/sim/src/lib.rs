@@ -17,15 +17,17 @@
 //! | how journals are replayed, replaced and damaged | `journals`, `journal_damage` |
 //! | the checks | `oracle`; `idle_checks` for an idle engine; `injected_faults` for errors, which all need a cause |
 //! | the rare states that the runs must reach | `coverage_probes` |
-//! | the events that are printed for a failure | `history`, `outcome` |
+//! | the events that are printed for a failure | `simulation` |
+//! | what the next two scenarios share | `single_partition` |
 //! | the scenario for the replication primitives | `replica` |
-//! | the scenario for tiered storage | `tier` |
 //! | the scenario for exact truncations | `truncation` |
+//! | the scenario for tiered storage | `tier` |
 //! | running many seeds | `campaign`, and the program `corelog-sim` |
 //!
 //! ```
-//! let report = corelog_sim::run(7, 60).unwrap_or_else(|failure| panic!("{failure}"));
-//! assert_eq!(corelog_sim::run(7, 60).unwrap().history_hash, report.history_hash);
+//! let run = || corelog_sim::Scenario::Storage.run_with_thread_setup(|| {}, 7, 60);
+//! let report = run().unwrap_or_else(|failure| panic!("{failure}"));
+//! assert_eq!(run().unwrap().history_hash, report.history_hash);
 //! ```
 #![forbid(unsafe_code)]
 
@@ -37,19 +39,19 @@ mod coverage_probes;
 mod engine;
 mod file_damage;
 mod handle;
-mod history;
 mod idle_checks;
 mod injected_faults;
 mod journal_damage;
 mod journal_tier_setup;
 mod journals;
 mod oracle;
-mod outcome;
 mod params;
 mod purge;
 pub mod regressions;
 mod replica;
 mod run;
+mod simulation;
+mod single_partition;
 mod tier;
 mod truncation;
 mod unreported_recovery;
@@ -57,4 +59,4 @@ mod world;
 
 pub use campaign::{Campaign, CampaignResult};
 pub use coverage_probes::{CoverageCounts, Probe};
-pub use run::{Failure, Report, Scenario, run, run_with_thread_setup};
+pub use run::{Failure, Report, Scenario};

@@ -70,7 +70,7 @@ fn main() -> ExitCode {
         _ if args.truncate => Scenario::Truncation,
         _ => Scenario::Storage,
     };
-    let CampaignResult { finished_seeds: seeds, probes, failure } = campaign.run_scenario(scenario);
+    let CampaignResult { finished_seeds: seeds, probes, failure } = campaign.run(scenario);
     print!("{probes}");
     let seconds = begin.elapsed().as_secs_f64();
     println!("{seeds} seeds in {seconds:.0} s, {:.1} per second", seeds as f64 / seconds);

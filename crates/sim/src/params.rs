@@ -101,14 +101,10 @@ pub(crate) struct ProcessSetup {
     pub(crate) is_journal_automatic: bool,
 }
 
-pub(crate) fn choose_one_of<T: Copy>(rng: &mut Rng, list: &[T]) -> T {
-    list[rng.index(list.len())]
-}
-
 impl Params {
     /// Chooses the parameters of a run.
     pub(crate) fn random(rng: &mut Rng) -> Self {
-        let count = choose_one_of(rng, &[1, 1, 2, 3]);
+        let count = rng.pick(&[1, 1, 2, 3]);
         let mut partitions: Vec<PartitionParams> =
             (0..count).map(|_| PartitionParams::random(rng)).collect();
         let faults = FaultParams::random(rng);
@@ -118,12 +114,12 @@ impl Params {
             // to return such bytes without `verify_reads`.
             partitions.iter_mut().for_each(|partition| partition.config.verify_reads = true);
         }
-        let write_bytes = choose_one_of(rng, &[4 << 10, 8 << 10, 64 << 10, 256 << 10, 1 << 20]);
-        let cache_bytes = choose_one_of(rng, &[0, 8 << 10, 64 << 10, 1 << 20, 16 << 20]);
-        let shards = choose_one_of(rng, &[1, 1, 2]);
+        let write_bytes = rng.pick(&[4 << 10, 8 << 10, 64 << 10, 256 << 10, 1 << 20]);
+        let cache_bytes = rng.pick(&[0, 8 << 10, 64 << 10, 1 << 20, 16 << 20]);
+        let shards = rng.pick(&[1, 1, 2]);
         let min_pool_bytes = min_pool_bytes(count, shards, if count > 1 { cache_bytes } else { 0 });
         let processes = rng.between(2, 4);
-        let open_files = choose_one_of(rng, &[1, 2, 256]);
+        let open_files = rng.pick(&[1, 2, 256]);
         Params {
             processes,
             partitions,
@@ -134,31 +130,30 @@ impl Params {
                 open_files,
                 active_files: open_files,
                 write_bytes,
-                writes_in_flight: choose_one_of(rng, &[1, 2, 3, 8]),
-                flying_bytes: choose_one_of(rng, &[1, 64 << 10, 8 << 20]),
-                read_bytes: choose_one_of(rng, &[4 << 10, 64 << 10, 1 << 20]),
-                read_ahead_bytes: choose_one_of(rng, &[0, 64 << 10, 16 << 20]),
-                held_bytes: choose_one_of(rng, &[1, 64 << 10, 32 << 20]),
-                consumers: choose_one_of(rng, &[1, 3, 10_000]),
-                loaded_indexes: choose_one_of(rng, &[1, 2, 64]),
+                writes_in_flight: rng.pick(&[1, 2, 3, 8]),
+                flying_bytes: rng.pick(&[1, 64 << 10, 8 << 20]),
+                read_bytes: rng.pick(&[4 << 10, 64 << 10, 1 << 20]),
+                read_ahead_bytes: rng.pick(&[0, 64 << 10, 16 << 20]),
+                held_bytes: rng.pick(&[1, 64 << 10, 32 << 20]),
+                consumers: rng.pick(&[1, 3, 10_000]),
+                loaded_indexes: rng.pick(&[1, 2, 64]),
             },
             shard_limits: ShardLimits {
-                mailbox_requests: choose_one_of(rng, &[1, 4, 64]),
-                appends_in_flight: choose_one_of(rng, &[1, 3, 64]),
-                append_bytes_in_flight: choose_one_of(rng, &[1, 100 << 10, 16 << 20]),
-                polls_in_flight: choose_one_of(rng, &[1, 64]),
-                poll_bytes: choose_one_of(rng, &[1, 64 << 10, 8 << 20]),
-                run_requests: choose_one_of(rng, &[1, 64]),
-                run_bytes: choose_one_of(rng, &[1, 10 << 10, 256 << 10]),
-                openings: choose_one_of(rng, &[1, 64]),
+                mailbox_requests: rng.pick(&[1, 4, 64]),
+                appends_in_flight: rng.pick(&[1, 3, 64]),
+                append_bytes_in_flight: rng.pick(&[1, 100 << 10, 16 << 20]),
+                polls_in_flight: rng.pick(&[1, 64]),
+                poll_bytes: rng.pick(&[1, 64 << 10, 8 << 20]),
+                run_requests: rng.pick(&[1, 64]),
+                run_bytes: rng.pick(&[1, 10 << 10, 256 << 10]),
+                openings: rng.pick(&[1, 64]),
             },
             client_limits: ClientLimits {
-                requests_in_flight: choose_one_of(rng, &[1, 4, 64]),
-                bytes_in_flight: choose_one_of(rng, &[1, 200 << 10, 16 << 20]),
+                requests_in_flight: rng.pick(&[1, 4, 64]),
+                bytes_in_flight: rng.pick(&[1, 200 << 10, 16 << 20]),
             },
-            pool_bytes: choose_one_of(rng, &[16 << 10, 96 << 10, 1 << 20, 16 << 20])
-                .max(min_pool_bytes),
-            disk_latency_us: choose_one_of(rng, &[(1, 10), (10, 400), (10, 400), (200, 5_000)]),
+            pool_bytes: rng.pick(&[16 << 10, 96 << 10, 1 << 20, 16 << 20]).max(min_pool_bytes),
+            disk_latency_us: rng.pick(&[(1, 10), (10, 400), (10, 400), (200, 5_000)]),
             faults,
         }
     }
@@ -166,7 +161,7 @@ impl Params {
     /// Chooses the parameters of a run with journals: more partitions, and mostly small batches.
     pub(crate) fn random_journaled(rng: &mut Rng) -> Self {
         let mut params = Params { uses_journals: true, shards: 3, ..Params::random(rng) };
-        let count = choose_one_of(rng, &[1, 2, 2, 3, 3, 5]);
+        let count = rng.pick(&[1, 2, 2, 3, 3, 5]);
         // The aim is to have several partitions share a journal. Partitions without a shard
         // (`Direct`) never share one with partitions on a shard, so most runs use only one of the
         // two kinds.
@@ -179,7 +174,7 @@ impl Params {
         let FaultParams { bit_flips, bad_writes, io_errors, .. } = params.faults;
         let draw = |_| {
             let mut partition = PartitionParams::random(rng);
-            partition.access_path = choose_one_of(rng, access_paths);
+            partition.access_path = rng.pick(access_paths);
             partition.config.verify_reads |= bit_flips || bad_writes || io_errors;
             partition.batch_sizes = match rng.below(8) {
                 0 => partition.batch_sizes,
@@ -193,7 +188,7 @@ impl Params {
             // journal.
             let min_pause_us = if partition.batch_sizes.max_bytes > 1_500 { 10_000 } else { 300 };
             partition.max_pause_us =
-                choose_one_of(rng, &[300, 3_000, 10_000, 30_000, 60_000]).max(min_pause_us);
+                rng.pick(&[300, 3_000, 10_000, 30_000, 60_000]).max(min_pause_us);
             partition
         };
         params.partitions = (0..count).map(draw).collect();
@@ -212,12 +207,11 @@ impl Params {
                 is_journal_automatic: false,
             };
         }
-        let bytes = choose_one_of(rng, &[256 << 10, 256 << 10, 300 << 10, 600 << 10, 1 << 20]);
+        let bytes = rng.pick(&[256 << 10, 256 << 10, 300 << 10, 600 << 10, 1 << 20]);
         ProcessSetup {
-            shards: choose_one_of(rng, &[1, 1, 1, 2, self.shards]),
+            shards: rng.pick(&[1, 1, 1, 2, self.shards]),
             journal_bytes: rng.chance(7, 8).then_some(bytes),
-            journal_threshold: choose_one_of(rng, &[0, 0, 0, 0, 1, 2])
-                .min(self.partitions.len() - 1),
+            journal_threshold: rng.pick(&[0, 0, 0, 0, 1, 2]).min(self.partitions.len() - 1),
             is_journal_automatic: rng.chance(1, 4),
         }
     }
@@ -243,31 +237,29 @@ impl PartitionParams {
             _ => BatchSizes { max_messages: 10, max_bytes: 80_000, large_one_in: 30 },
         };
         PartitionParams {
-            access_path: choose_one_of(rng, &access_paths),
+            access_path: rng.pick(&access_paths),
             config: LogConfig {
                 segment_bytes: SEGMENT_BYTES_MIN,
                 enforce_fsync: rng.chance(2, 5),
-                messages_required_to_save: choose_one_of(rng, &[1, 5, 1_024]),
-                size_of_messages_required_to_save: choose_one_of(rng, &[1, 10_000, 1 << 20]),
+                messages_required_to_save: rng.pick(&[1, 5, 1_024]),
+                size_of_messages_required_to_save: rng.pick(&[1, 10_000, 1 << 20]),
                 preallocate_segments: rng.chance(1, 4),
-                flush_after: Duration::from_micros(choose_one_of(rng, &[1, 500, 5_000, 100_000])),
-                index_step: choose_one_of(rng, &[4 << 10, 16 << 10, 64 << 10]),
+                flush_after: Duration::from_micros(rng.pick(&[1, 500, 5_000, 100_000])),
+                index_step: rng.pick(&[4 << 10, 16 << 10, 64 << 10]),
                 verify_reads: rng.chance(7, 8),
             },
             producers: rng.between(1, 3) as usize,
             readers: rng.between(0, 2) as usize,
-            appends: choose_one_of(rng, &[5, 30, 60]),
+            appends: rng.pick(&[5, 30, 60]),
             batch_sizes,
-            max_pause_us: choose_one_of(rng, &[1, 300, 3_000, 30_000]),
-            consumers: choose_one_of(rng, &[0, 1, 2, 2]),
+            max_pause_us: rng.pick(&[1, 300, 3_000, 30_000]),
+            consumers: rng.pick(&[0, 1, 2, 2]),
             rewinds: rng.chance(1, 2),
             retention: Retention {
-                expiry: choose_one_of(rng, &[None, None, Some(1), Some(300_000), Some(5_000_000)])
+                expiry: rng
+                    .pick(&[None, None, Some(1), Some(300_000), Some(5_000_000)])
                     .map(Duration::from_micros),
-                sealed_bytes: choose_one_of(
-                    rng,
-                    &[None, None, Some(0), Some(1 << 20), Some(3 << 20)],
-                ),
+                sealed_bytes: rng.pick(&[None, None, Some(0), Some(1 << 20), Some(3 << 20)]),
             },
             deletes: rng.chance(1, 2),
             purges: rng.chance(1, 4),

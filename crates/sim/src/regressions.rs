@@ -15,13 +15,15 @@ use crate::actors::{
 use crate::batches::{BatchSizes, ProducerBatch};
 use crate::consumer_offset_and_trim_calls::ConsumerOffsetOutcome;
 use crate::engine::Engine;
-use crate::file_damage;
 use crate::handle::AppendOutcome;
 use crate::idle_checks::check_retention;
 use crate::oracle::{Crash, OffsetValue};
 use crate::params::{AccessPath, FaultParams, Params};
+use crate::simulation::RunSettings;
 use crate::world::World;
+use crate::{Scenario, file_damage};
 
+const SETTINGS: RunSettings = RunSettings { scenario: Scenario::Storage, seed: 1, events: 0 };
 const LARGE_BATCHES: BatchSizes =
     BatchSizes { max_messages: 1, max_bytes: 10_000, large_one_in: 1 };
 
@@ -36,7 +38,7 @@ fn world_with_sealed_segments() -> (Rc<World>, impl Fn(&Rc<World>)) {
     part.config = LogConfig { segment_bytes: SEGMENT_BYTES_MIN, ..LogConfig::default() };
     part.retention = Retention { expiry: None, sealed_bytes: Some(1) };
     let setup = params.random_process_setup(rng);
-    let world = World::new(1, params, 0);
+    let world = World::new(SETTINGS, 1, params);
     let open = move |world: &Rc<World>| {
         world
             .sim
@@ -101,7 +103,7 @@ pub fn fails_retention_check_after_roll_by_age(removal: Duration) -> bool {
     (part.access_path, part.retention) = (AccessPath::Client, retention);
     part.config = LogConfig::default();
     let setup = params.random_process_setup(rng);
-    let world = World::new(1, params, 0);
+    let world = World::new(SETTINGS, 1, params);
     let _engine = world.sim.run(async {
         let engine = Engine::start(&world, setup);
         engine.open_partition(&world, 0).await.unwrap();

@@ -32,6 +32,7 @@ use crate::oracle::Crash;
 use crate::params::Params;
 use crate::purge;
 use crate::replica;
+use crate::simulation::{RunSettings, catch_violation};
 use crate::unreported_recovery;
 use crate::world::World;
 
@@ -67,7 +68,8 @@ impl Scenario {
     /// Runs one seed, after `prepare` has run on the simulation's thread.
     ///
     /// # Errors
-    /// As [`run`].
+    /// The first violated guarantee, or the first panic of storage, shard or the simulated disk, with
+    /// the last `events` events before it.
     pub fn run_with_thread_setup(
         self,
         prepare: impl FnOnce() + Send + 'static,
@@ -79,11 +81,12 @@ impl Scenario {
         // next run.
         let simulation = move || {
             prepare();
+            let settings = RunSettings { scenario: self, seed, events };
             match self {
-                Scenario::Storage | Scenario::Journal => run_on_this_thread(self, seed, events),
-                Scenario::Replica => replica::run(seed, events),
-                Scenario::Tier => crate::tier::run(seed, events),
-                Scenario::Truncation => crate::truncation::run(seed, events),
+                Scenario::Storage | Scenario::Journal => run_on_this_thread(settings),
+                Scenario::Replica => replica::run(settings),
+                Scenario::Tier => crate::tier::run(settings),
+                Scenario::Truncation => crate::truncation::run(settings),
             }
         };
         thread::spawn(simulation).join().unwrap_or_else(|panic| resume_unwind(panic))
@@ -136,87 +139,27 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Runs one seed to its end.
-///
-/// # Errors
-/// The first violated guarantee, or the first panic of storage, shard or the simulated disk, with
-/// the last `events` events before it.
-pub fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
-    run_with_thread_setup(|| {}, seed, events)
-}
-
-/// [`run`], after `prepare` has run on the simulation's thread.
-///
-/// # Errors
-/// As [`run`].
-pub fn run_with_thread_setup(
-    prepare: impl FnOnce() + Send + 'static,
-    seed: u64,
-    events: usize,
-) -> Result<Report, Box<Failure>> {
-    Scenario::Storage.run_with_thread_setup(prepare, seed, events)
-}
-
-fn run_on_this_thread(
-    scenario: Scenario,
-    seed: u64,
-    events: usize,
-) -> Result<Report, Box<Failure>> {
-    let mut rng = Rng::new(seed);
-    let params = match scenario {
+fn run_on_this_thread(settings: RunSettings) -> Result<Report, Box<Failure>> {
+    let mut rng = Rng::new(settings.seed);
+    let params = match settings.scenario {
         Scenario::Journal => Params::random_journaled(&mut rng.fork()),
         _ => Params::random(&mut rng.fork()),
     };
-    let world = World::new(rng.next_u64(), params, events);
-    let result = catch_unwind(AssertUnwindSafe(|| run_processes(&world, &mut rng)));
-    let failed = format_failed_disk_operations(&world);
-    world.hash_disk_trace();
-    let panicked = result.err().map(|payload| panic_message(payload.as_ref()));
-    // Task panics are included in the report, because they often cause the violation.
-    let tasks: Vec<String> = world.sim.take_panics().iter().map(|p| p.message.clone()).collect();
-    match world.take_failure().or(panicked) {
-        None => Ok(Report {
-            history_hash: world.history_hash(),
-            event_count: world.event_count(),
-            probes: world.probes(),
-        }),
-        Some(mut violation) => {
-            for task in tasks {
-                violation += &format!("\n  a task panicked: {task}");
-            }
-            let params = format!("{:#?}", world.params);
-            let history = world.format_recent_events() + &failed;
-            let hash = world.history_hash();
-            Err(Box::new(Failure {
-                scenario,
-                seed,
-                violation,
-                history,
-                params,
-                history_hash: hash,
-            }))
+    let world = World::new(settings, rng.next_u64(), params);
+    let result = catch_violation(|| {
+        run_processes(&world, &mut rng);
+        Ok(())
+    });
+    let trace = world.take_disk_trace();
+    let result = world.take_failure().map_or(result, Err);
+    // The most recent failed disk operations often explain a failure, and the actors do not log them.
+    let failed = Vec::from_iter(trace.iter().filter(|event| event.errno.is_some()));
+    world.outcome(result, || format!("{:#?}", world.params)).map_err(|mut failure| {
+        for event in &failed[failed.len().saturating_sub(REPORTED_DISK_FAILURES_MAX)..] {
+            failure.history += &format!("disk: {event:?}\n");
         }
-    }
-}
-
-/// Formats the most recent failed disk operations. They often explain a failure, and the actors do
-/// not log them.
-fn format_failed_disk_operations(world: &World) -> String {
-    let trace = world.sim.disk().trace();
-    let failed: Vec<&Event> = trace.iter().filter(|event| event.errno.is_some()).collect();
-    let mut out = String::new();
-    for event in failed.iter().rev().take(REPORTED_DISK_FAILURES_MAX).rev() {
-        let Event { op, path, at, len, errno, .. } = event;
-        let at = at.unwrap_or(0);
-        let errno = errno.unwrap_or(0);
-        let _ = writeln!(out, "disk: {op:?} of {} at {at}, {len} bytes: {errno}", path.display());
-    }
-    out
-}
-
-pub(crate) fn panic_message(payload: &(dyn Any + Send)) -> String {
-    let text = payload.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("a panic").to_owned()
+        failure
+    })
 }
 
 fn run_processes(world: &Rc<World>, rng: &mut Rng) {
@@ -257,7 +200,7 @@ impl CrashPoint {
             (IoOp::Remove, ".journal", 3),
             (IoOp::Sync, ".log", 20),
         ];
-        let (op, file, max_nth) = ops[rng.index(ops.len())];
+        let (op, file, max_nth) = rng.pick(&ops);
         match rng.below(8) {
             0..3 => CrashPoint::random(rng),
             3 | 4 => CrashPoint::AfterTaskPolls(rng.between(200, 8_000)),
@@ -287,7 +230,7 @@ impl CrashPoint {
                     (IoOp::Rename, "consumer_offsets", 1),
                     (IoOp::Rename, "trash", 1),
                 ];
-                let (op, file, max_nth) = ops[rng.index(ops.len())];
+                let (op, file, max_nth) = rng.pick(&ops);
                 let nth = rng.between(1, max_nth);
                 CrashPoint::AtDiskOperation(Fault::halt().of(op).on(file).from_nth(nth))
             }
@@ -328,16 +271,8 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
     if ended.is_none() {
         record_crash_coverage(world, opened.get());
     }
-    match crash {
-        Crash::Kill => {
-            world.record_coverage(Probe::Kill);
-            world.sim.disk().process_kill(rng.next_u64());
-        }
-        Crash::PowerCut => {
-            world.record_coverage(Probe::PowerCut);
-            world.sim.disk().power_cut(rng.next_u64());
-        }
-    }
+    world.record_coverage(if crash == Crash::Kill { Probe::Kill } else { Probe::PowerCut });
+    world.end_process(crash == Crash::PowerCut, rng.next_u64());
     let is_unknown = |path: &Path| Entry::classify(path).is_none();
     for path in world.sim.disk().files().iter().filter(|path| path.starts_with("/streams")) {
         assert!(
@@ -365,7 +300,7 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
         oracle.record_crash(crash);
     }
     clear_faults(world);
-    world.hash_disk_trace();
+    world.take_disk_trace();
     if world.params.faults.index_damage {
         file_damage::corrupt_indexes(world, rng);
     }

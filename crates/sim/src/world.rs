@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
+use std::ops::Deref;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -14,11 +15,11 @@ use corelog_storage::Watermarks;
 
 use crate::coverage_probes::{CoverageCounts, Probe};
 use crate::handle::{IoCause, PartitionHandle};
-use crate::history::History;
 use crate::injected_faults::InjectedFaults;
 use crate::journals::PersistentJournalState;
 use crate::oracle::{ObservedBounds, Oracle, Violation};
 use crate::params::{FaultParams, Params};
+use crate::simulation::{RunSettings, Simulation};
 
 /// The simulator's state for one partition.
 pub(crate) struct PartitionState {
@@ -53,15 +54,13 @@ pub(crate) struct PartitionState {
 
 /// The shared state of one run.
 pub(crate) struct World {
-    pub(crate) sim: Sim,
+    simulation: Simulation,
     pub(crate) params: Params,
     pub(crate) partitions: Vec<PartitionState>,
     pub(crate) injected_faults: RefCell<InjectedFaults>,
     pub(crate) journal_state: PersistentJournalState,
     /// When set, actors start no new requests.
     pub(crate) actors_should_stop: Cell<bool>,
-    history: RefCell<History>,
-    probes: RefCell<CoverageCounts>,
     failure: RefCell<Option<Violation>>,
     main: RefCell<Option<Waker>>,
     /// Whether the operator actor makes segments roll by age, and has the retention size limit
@@ -75,9 +74,18 @@ pub(crate) struct World {
     highest_clock_us: Cell<u64>,
 }
 
+impl Deref for World {
+    type Target = Simulation;
+
+    fn deref(&self) -> &Simulation {
+        &self.simulation
+    }
+}
+
 impl World {
-    pub(crate) fn new(seed: u64, params: Params, recent_max: usize) -> Rc<Self> {
-        let sim = Sim::new(seed);
+    pub(crate) fn new(settings: RunSettings, seed: u64, params: Params) -> Rc<Self> {
+        let simulation = Simulation::new(settings, seed);
+        let sim = &simulation.sim;
         sim.disk().buffers().set_limit(params.pool_bytes);
         sim.disk().set_delay_us(params.disk_latency_us.0..=params.disk_latency_us.1);
         if seed.is_multiple_of(6) {
@@ -103,14 +111,12 @@ impl World {
             // The interval is short so that timed syncs coincide with faults. Most seeds have no
             // interval, which keeps more data unsynced.
             sync_interval: seed.is_multiple_of(5).then(|| std::time::Duration::from_millis(40)),
-            sim,
+            simulation,
             partitions: params.partitions.iter().enumerate().map(part).collect(),
             params,
             injected_faults: RefCell::default(),
             journal_state: PersistentJournalState::default(),
             actors_should_stop: Cell::new(false),
-            history: RefCell::new(History::new(recent_max)),
-            probes: RefCell::default(),
             failure: RefCell::default(),
             main: RefCell::default(),
             highest_clock_us: Cell::new(0),
@@ -119,17 +125,6 @@ impl World {
 
     pub(crate) fn platform(&self) -> &SimPlatform {
         self.sim.platform()
-    }
-
-    pub(crate) fn log_event(&self, event: &str) {
-        let at_us = u64::try_from(self.sim.clock().elapsed().as_micros()).unwrap_or(u64::MAX);
-        self.history.borrow_mut().record(at_us, event);
-    }
-
-    /// Adds the disk's trace to the history's hash, then clears the trace.
-    pub(crate) fn hash_disk_trace(&self) {
-        self.history.borrow_mut().hash_disk_events(&self.sim.disk().trace());
-        self.sim.disk().clear_trace();
     }
 
     /// Updates and returns the highest time that the clock has ever shown. Must be called before
@@ -184,32 +179,6 @@ impl World {
         checked.is_ok()
     }
 
-    pub(crate) fn record_coverage(&self, probe: Probe) {
-        self.probes.borrow_mut().record_reached(probe);
-    }
-
-    pub(crate) fn record_coverage_if(&self, is_reached: bool, probe: Probe) {
-        if is_reached {
-            self.record_coverage(probe);
-        }
-    }
-
-    pub(crate) fn probes(&self) -> CoverageCounts {
-        self.probes.borrow().clone()
-    }
-
-    pub(crate) fn history_hash(&self) -> u64 {
-        self.history.borrow().hash()
-    }
-
-    pub(crate) fn event_count(&self) -> u64 {
-        self.history.borrow().event_count()
-    }
-
-    pub(crate) fn format_recent_events(&self) -> String {
-        self.history.borrow().format_recent()
-    }
-
     /// Records the violation, unless there is an earlier one, and ends the process.
     pub(crate) fn fail(&self, violation: Violation) {
         self.log_event(&format!("BROKEN: {violation}"));
@@ -242,10 +211,6 @@ impl World {
             }
         })
         .await
-    }
-
-    pub(crate) async fn sleep_us(&self, us: u64) {
-        self.sim.clock().sleep(Duration::from_micros(us)).await;
     }
 
     /// Sleeps for up to `max_us`. A third of the calls do not sleep at all.

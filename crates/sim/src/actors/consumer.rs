@@ -55,11 +55,11 @@ async fn poll_next(
         ),
         _ => From::Next(consumer),
     };
-    let max_messages = [1, 3, 1_000][rng.index(3)];
+    let max_messages = rng.pick(&[1, 3, 1_000]);
     let query = PollQuery {
         commit: rng.chance(3, 4).then_some(consumer),
-        max_wait: Duration::from_millis([0, 0, 20, 10_000][rng.index(4)]),
-        ..PollQuery::new(from, max_messages, [1_000, 100_000][rng.index(2)])
+        max_wait: Duration::from_millis(rng.pick(&[0, 0, 20, 10_000])),
+        ..PollQuery::new(from, max_messages, rng.pick(&[1_000, 100_000]))
     };
     poll(world, partition, handle, query).await;
 }
@@ -86,10 +86,10 @@ async fn store_offset(
         (false, None) => return check_stored_offset(world, partition, handle, consumer).await,
     };
     let offset = match rng.below(6) {
-        0 => [before.allowed_end, before.allowed_end + 1, u64::MAX][rng.index(3)].max(min_offset),
+        0 => rng.pick(&[before.allowed_end, before.allowed_end + 1, u64::MAX]).max(min_offset),
         _ => min_offset + rng.below(end.saturating_sub(min_offset).max(1)),
     };
-    let ack = [Ack::Appended, Ack::Durable][rng.index(2)];
+    let ack = rng.pick(&[Ack::Appended, Ack::Durable]);
     let now_us = world.platform().clock().now_us();
     let value = OffsetValue::At(offset);
     let (attempt, is_at_limit) = {
@@ -137,7 +137,7 @@ async fn delete_offset(
     consumer: ConsumerKey,
     rng: &mut Rng,
 ) {
-    let ack = [Ack::Appended, Ack::Durable][rng.index(2)];
+    let ack = rng.pick(&[Ack::Appended, Ack::Durable]);
     let now_us = world.platform().clock().now_us();
     let (incarnation, deletion_version) = incarnation_and_group_deletion_version(world, partition);
     let (attempt, may_have_no_offset) = {

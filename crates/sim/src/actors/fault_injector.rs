@@ -76,7 +76,7 @@ pub(super) async fn inject_faults(world: Rc<World>, mut rng: Rng) {
         if world.actors_should_stop.get() || kinds.is_empty() {
             return;
         }
-        match kinds[rng.index(kinds.len())] {
+        match rng.pick(&kinds) {
             FaultKind::SlowIo => delay_operations(&world, &mut rng),
             FaultKind::TemporaryIoStall => stall_operations(&world, &mut rng).await,
             FaultKind::IoError => fail_operations(&world, &mut rng),
@@ -98,7 +98,7 @@ pub(super) async fn inject_faults(world: Rc<World>, mut rng: Rng) {
 /// Makes one partition's writes or syncs hang until the process winds down. Its batches then cannot
 /// drain, and pin the journal's space.
 fn hang_partition_io(world: &World, rng: &mut Rng) {
-    let op = [IoOp::Write, IoOp::Sync][rng.index(2)];
+    let op = rng.pick(&[IoOp::Write, IoOp::Sync]);
     let partition = rng.index(world.partitions.len());
     world.log_event(&format!("p{partition} every {op:?} hangs"));
     if op == IoOp::Write {
@@ -109,9 +109,9 @@ fn hang_partition_io(world: &World, rng: &mut Rng) {
 }
 
 fn fail_journal(world: &World, rng: &mut Rng) {
-    let op = [IoOp::Write, IoOp::Sync][rng.index(2)];
+    let op = rng.pick(&[IoOp::Write, IoOp::Sync]);
     let nth = rng.between(1, 8);
-    let times = [1, 1, 3, u64::MAX][rng.index(4)];
+    let times = rng.pick(&[1, 1, 3, u64::MAX]);
     world.log_event(&format!("{op:?} of a journal fails, from the {nth}th on, {times} times"));
     world.injected_faults.borrow_mut().record_error(op, errno::EIO);
     let fault = Fault::fail(errno::EIO).of(op).on(".journal");
@@ -120,7 +120,7 @@ fn fail_journal(world: &World, rng: &mut Rng) {
 
 /// Makes a write report success although it is lost, or lands at another position in its file.
 fn lose_or_misdirect_write(world: &World, rng: &mut Rng) {
-    let file = [".log", ".log", ".index"][rng.index(3)];
+    let file = rng.pick(&[".log", ".log", ".index"]);
     let by = rng.between(1, 20) as i64 - 10;
     let fault = if by == 0 { Fault::lose_write() } else { Fault::misdirect_write(by) };
     let fault = if rng.chance(1, 2) { Fault::lose_write() } else { fault };
@@ -134,7 +134,7 @@ pub(crate) fn inject_recovery_faults(world: &World, rng: &mut Rng) {
     if world.params.uses_journals && world.params.faults.disk_full && rng.chance(1, 3) {
         world.log_event("the disk is full");
         world.injected_faults.borrow_mut().disk_may_be_full = true;
-        world.sim.disk().set_capacity(world.sim.disk().used() + [0, 16 << 10][rng.index(2)]);
+        world.sim.disk().set_capacity(world.sim.disk().used() + rng.pick(&[0, 16 << 10]));
     }
     if !world.params.faults.io_errors || !rng.chance(1, 2) {
         return;
@@ -168,11 +168,11 @@ pub(crate) fn clear_faults(world: &World) {
 }
 
 fn random_op(rng: &mut Rng) -> IoOp {
-    INJECTABLE_ERRORS[rng.index(INJECTABLE_ERRORS.len())].0
+    rng.pick(INJECTABLE_ERRORS).0
 }
 
 fn random_path_pattern(rng: &mut Rng) -> &'static str {
-    FAULT_PATH_PATTERNS[rng.index(FAULT_PATH_PATTERNS.len())]
+    rng.pick(FAULT_PATH_PATTERNS)
 }
 
 fn delay_operations(world: &World, rng: &mut Rng) {
@@ -198,10 +198,10 @@ async fn stall_operations(world: &World, rng: &mut Rng) {
 }
 
 fn fail_operations(world: &World, rng: &mut Rng) {
-    let (op, errno) = INJECTABLE_ERRORS[rng.index(INJECTABLE_ERRORS.len())];
+    let (op, errno) = rng.pick(INJECTABLE_ERRORS);
     let file = random_path_pattern(rng);
     let nth = rng.between(1, 8);
-    let times = [1, 1, 3, u64::MAX][rng.index(4)];
+    let times = rng.pick(&[1, 1, 3, u64::MAX]);
     world.log_event(&format!(
         "{op:?} of {file} answers {errno}, from the {nth}th on, {times} times"
     ));
@@ -214,7 +214,7 @@ fn fail_operations(world: &World, rng: &mut Rng) {
 /// Fills the disk for a while, then frees the space again.
 async fn fill_disk(world: &World, rng: &mut Rng) {
     let disk = world.sim.disk();
-    let left = [0, 4 << 10, 100 << 10, 2 << 20][rng.index(4)];
+    let left = rng.pick(&[0, 4 << 10, 100 << 10, 2 << 20]);
     world.log_event(&format!("{left} bytes of space are left"));
     world.injected_faults.borrow_mut().disk_may_be_full = true;
     disk.set_capacity(disk.used() + left);
@@ -237,7 +237,7 @@ async fn limit_descriptors(world: &World, rng: &mut Rng) {
 /// Shrinks the buffer pool for a while, as if other work used the shard's memory.
 async fn limit_buffers(world: &World, rng: &mut Rng) {
     let buffers = world.sim.disk().buffers();
-    let left = [0, 4 << 10, 64 << 10][rng.index(3)];
+    let left = rng.pick(&[0, 4 << 10, 64 << 10]);
     world.log_event(&format!("{left} bytes of buffers are left"));
     world.injected_faults.borrow_mut().may_lack_buffers = true;
     buffers.set_limit(buffers.used() + left);
@@ -264,7 +264,7 @@ async fn disturb_clock(world: &World, rng: &mut Rng) {
         clock.hold_ceiling(false);
         return;
     }
-    let by = [-3_600_000_000, -1_500_000, -1, 500_000, 3_600_000_000][rng.index(5)];
+    let by = rng.pick(&[-3_600_000_000, -1_500_000, -1, 500_000, 3_600_000_000]);
     world.log_event(&format!("the clock steps by {by} us"));
     if by < 0 {
         world.record_coverage(Probe::ClockJumpedBack);

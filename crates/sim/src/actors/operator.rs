@@ -40,7 +40,7 @@ pub(super) async fn run_operator(
             12 => trim(&world, partition, &mut rng).await,
             13 | 14 => apply_retention(&world, partition, &mut rng).await,
             15 | 16 if params.deletes => {
-                delete_segments(&world, partition, || [0, 1, 2, u32::MAX][rng.index(4)]).await;
+                delete_segments(&world, partition, || rng.pick(&[0, 1, 2, u32::MAX])).await;
             }
             17 if params.purges => purge(&world, &engine, partition).await,
             18 => reopen(&world, &engine, partition).await,
@@ -51,7 +51,7 @@ pub(super) async fn run_operator(
 
 async fn flush(world: &World, partition: usize, rng: &mut Rng) {
     let Some(handle) = world.handle(partition) else { return };
-    let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
+    let ack = rng.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
     let part = &world.partitions[partition];
     let calls = part.oracle.borrow().append_call_count();
     let outcome = handle.flush(ack).await;

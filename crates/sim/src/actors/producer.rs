@@ -43,7 +43,7 @@ pub(super) async fn produce(
             continue;
         }
         let batch = next_batch(&world, partition, &mut rng);
-        let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
+        let ack = rng.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
         let (batch_number, response) = append(&world, partition, number, &handle, batch, ack);
         let task_world = Rc::clone(&world);
         let check_response = async move {
@@ -88,7 +88,7 @@ async fn append_with_retries(
     rng: &mut Rng,
 ) {
     let batch = next_batch(world, partition, rng);
-    let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
+    let ack = rng.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
     let bytes = batch.bytes.clone();
     let batch_number = world.partitions[partition].oracle.borrow_mut().record_append(batch, ack);
     world.log_event(&format!(

@@ -31,16 +31,16 @@ pub(super) async fn run_reader(world: Rc<World>, partition: usize, mut rng: Rng)
         let end = world.partitions[partition].oracle.borrow().known_end_offset();
         let from = match rng.below(8) {
             0 => From::First,
-            1 => From::Last([0, 1, 5, 100, u32::MAX][rng.index(5)]),
-            2 if !times.is_empty() => From::Timestamp(times[rng.index(times.len())] - rng.below(2)),
+            1 => From::Last(rng.pick(&[0, 1, 5, 100, u32::MAX])),
+            2 if !times.is_empty() => From::Timestamp(rng.pick(&times) - rng.below(2)),
             3 => From::Offset(rng.below(end + 3)),
-            4 => From::Offset([0, end, u64::MAX][rng.index(3)]),
+            4 => From::Offset(rng.pick(&[0, end, u64::MAX])),
             // Most polls are sequential, like those of real consumers.
             _ => From::Offset(next),
         };
-        let max_messages = [0, 1, 3, 1_000, u32::MAX][rng.index(5)];
-        let max_bytes = [0, 1_000, 100_000, 8 << 20][rng.index(4)];
-        let max_wait = Duration::from_millis([0, 0, 0, 5][rng.index(4)]);
+        let max_messages = rng.pick(&[0, 1, 3, 1_000, u32::MAX]);
+        let max_bytes = rng.pick(&[0, 1_000, 100_000, 8 << 20]);
+        let max_wait = Duration::from_millis(rng.pick(&[0, 0, 0, 5]));
         let query = PollQuery { max_wait, ..PollQuery::new(from, max_messages, max_bytes) };
         let progress = poll(&world, partition, &handle, query).await;
         next = progress.and_then(|progress| progress.next_offset).unwrap_or(next);
@@ -417,10 +417,10 @@ pub(crate) async fn read_and_check_whole_log(world: &World, partition: usize, rn
     let mut read_from = next;
     let mut tries = 0;
     while next < end && !world.has_failed() {
-        let max_bytes = [1, 10_000, 300_000, 8 << 20][rng.index(4)];
-        let max_messages = [u32::MAX, u32::MAX, 7][rng.index(3)];
+        let max_bytes = rng.pick(&[1, 10_000, 300_000, 8 << 20]);
+        let max_messages = rng.pick(&[u32::MAX, u32::MAX, 7]);
         let query = PollQuery::new(From::Offset(next), max_messages, max_bytes);
-        let corrupt = world.probes().count(Probe::CorruptRead);
+        let corrupt = world.probes.borrow().count(Probe::CorruptRead);
         let progress = poll(world, partition, &handle, query).await;
         if let Some(PollProgress { log_start, .. }) = progress
             && log_start > next
@@ -430,7 +430,7 @@ pub(crate) async fn read_and_check_whole_log(world: &World, partition: usize, rn
             read_from = log_start.min(end);
         }
         let after = progress.and_then(|progress| progress.next_offset);
-        if world.probes().count(Probe::CorruptRead) > corrupt {
+        if world.probes.borrow().count(Probe::CorruptRead) > corrupt {
             // Skip the damage, so that the rest of the log is checked too.
             let resume = after.unwrap_or(end);
             let skipped = next.max(read_from.min(resume))..resume;

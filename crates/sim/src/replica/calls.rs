@@ -3,15 +3,14 @@
 use std::pin::Pin;
 
 use corelog_shard::{
-    AppendError, Client, ControlError, FailureReason, PartitionFailure, PartitionId, PollError,
-    Records, Unavailable,
+    AppendError, Client, ControlError, FailureReason, PartitionFailure, PollError, Records,
+    Unavailable,
 };
 use corelog_storage::{self as storage, LogBounds, LogError, Snapshot, TrimError};
 
 use super::oracle::{ReadContent, ReadResult};
 use super::requests::Request;
-
-pub(super) const PARTITION_ID: PartitionId = PartitionId::new(0, 0, 0);
+use crate::journal_tier_setup::PARTITION_ID;
 
 #[derive(Debug)]
 pub(super) enum SuccessReply {

@@ -224,6 +224,7 @@ fn is_empty_because_trim_preceded_append(states: &[LogModel], read: &ReadResult)
         && from_that_end.any(|log| log.start == position)
 }
 
+#[derive(Default)]
 pub(super) struct Oracle {
     enforce_fsync: bool,
     possible_logs: Vec<LogModel>,
@@ -240,14 +241,7 @@ pub(super) struct Oracle {
 
 impl Oracle {
     pub(super) fn new(enforce_fsync: bool) -> Self {
-        let (pending, past_logs, reads) = Default::default();
-        Oracle {
-            enforce_fsync,
-            possible_logs: vec![LogModel::default()],
-            pending,
-            log_states_during_pipelined_requests: past_logs,
-            unchecked_reads_with_state_index: reads,
-        }
+        Oracle { enforce_fsync, possible_logs: vec![LogModel::default()], ..Oracle::default() }
     }
 
     /// Returns the only possible log. Valid only if no request has an unknown outcome.

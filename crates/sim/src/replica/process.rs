@@ -3,29 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_io::sim::{Fault, FaultId, Rng, errno};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_shard::{Client, ClientLimits, ControlError, CopyOut, Shard, ShardLimits, Shards};
-use corelog_storage::{Bucket, Cut, From, Location, OpenReport, PollQuery};
+use corelog_io::IoOp;
+use corelog_io::sim::{Fault, Rng};
+use corelog_shard::{Client, Shards};
+use corelog_storage::{Bucket, Cut, From, PollQuery};
 
 use super::CheckResult;
-use super::calls::{
-    ErrorClass, PARTITION_ID, Response, SuccessReply, classify_control_error, send,
-};
+use super::calls::{ErrorClass, Response, SuccessReply, classify_control_error, send};
 use super::oracle::{LogModel, ReadContent, ReadResult};
-use super::remote_copies::INCARNATION;
 use super::requests::Request;
-use super::world::{JOURNAL_PATH, PARTITION_DIR, World, segment_path};
+use super::world::World;
 use crate::Probe;
-use crate::journal_tier_setup::{self, BacklogState};
-use crate::params::choose_one_of;
-
-/// Each injected error occurs once, so recovery must succeed within this many attempts.
-const RECOVERY_ATTEMPTS_MAX: usize = 20;
+use crate::journal_tier_setup::{BacklogState, PARTITION_ID, claim_bucket, start_shard};
+use crate::single_partition::{INCARNATION, RECOVERY_ATTEMPTS_MAX, check_undamaged, segment_path};
 
 /// The disk operations of a truncation, reset or recovery, as kind, path substring and typical
 /// count.
-const FAULTABLE_OPS_PATHS_AND_COUNTS: &[(IoOp, &str, u64)] = &[
+const FAULT_POINTS: &[(IoOp, &str, u64)] = &[
     (IoOp::Write, "manifest", 4),
     (IoOp::Write, ".log", 4),
     (IoOp::Write, ".tmp", 2),
@@ -44,8 +38,6 @@ pub(super) struct SimulatedProcess<'a> {
     rng: Rng,
     shards: Shards,
     client: Client,
-    injected_errors: Vec<FaultId>,
-    injected_crash: Option<FaultId>,
     pub(super) is_recovering: bool,
     /// The last response acknowledged a truncation or reset.
     pub(super) has_just_truncated: bool,
@@ -53,70 +45,39 @@ pub(super) struct SimulatedProcess<'a> {
 
 impl<'a> SimulatedProcess<'a> {
     pub(super) fn start(world: &'a World, rng: Rng) -> Self {
-        let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
-        let platform = world.sim.platform();
-        for endpoint in endpoints {
-            let shard = Shard::new(endpoint, platform.clone(), CopyOut, world.limits.clone());
+        let (shards, client) = start_shard(&world.sim, world.limits.clone(), |shard| {
             shard.open_as_replicas();
             if let Some(tier) = &world.tier {
                 let ownership = Arc::default();
                 let owner = tier.owner.clone();
                 shard.use_tier(tier.store.shared(), Arc::clone(&ownership), tier.config.clone());
                 let bucket = Bucket::new(tier.store.shared(), ownership, owner.get(), 0);
-                journal_tier_setup::claim_bucket(&world.sim, bucket, INCARNATION, move |new| {
-                    owner.set(new)
-                });
+                claim_bucket(&world.sim, bucket, INCARNATION, move |new| owner.set(new));
             }
-            platform.spawn().spawn(shard.run());
-        }
-        let client = shards.client(&ClientLimits::default());
-        let (errors, halt, is_recovering, has_just_truncated) = Default::default();
+        });
         SimulatedProcess {
             world,
             rng,
             shards,
             client,
-            injected_errors: errors,
-            injected_crash: halt,
-            is_recovering,
-            has_just_truncated,
+            is_recovering: false,
+            has_just_truncated: false,
         }
-    }
-
-    pub(super) fn has_injected_crash_fired(&self) -> bool {
-        self.injected_crash.is_some_and(|halt| self.world.sim.disk().hits(halt) > 0)
-    }
-
-    fn has_injected_error_fired(&self) -> bool {
-        self.injected_errors.iter().any(|error| self.world.sim.disk().hits(*error) > 0)
     }
 
     pub(super) async fn run(&mut self, exists: bool, has_faults: bool) -> CheckResult {
         let world = self.world;
-        if world.is_journaled {
-            let restored = journal_tier_setup::load_journal_for_replay(
-                JOURNAL_PATH.into(),
-                &world.journal_file_exists,
-                &self.shards,
-            );
-            restored.await.map_err(|error| error.to_string())?;
-        }
+        world.load_journal(&self.shards).await?;
         if exists && has_faults && self.rng.chance(1, 5) {
-            self.inject_fault()?;
+            world.inject_fault(FAULT_POINTS, &mut self.rng);
         }
         self.recover().await?;
         if world.is_journaled
-            && let Err(error) = journal_tier_setup::replace_journal(
-                &world.sim,
-                JOURNAL_PATH.into(),
-                &world.journal_file_exists,
-                &self.shards,
-            )
-            .await
+            && let Err(error) = world.replace_journal(&self.shards).await
         {
             self.require_injected_cause((ErrorClass::Unchanged, error.to_string()))?;
         }
-        world.log_event("ready")?;
+        world.log_with_disk_trace("ready")?;
         world.backlog.take();
         for _ in 0..self.rng.between(1, 5) {
             if let Some(peers) = &world.peers {
@@ -128,7 +89,7 @@ impl<'a> SimulatedProcess<'a> {
             }
             if self.rng.chance(1, 10) {
                 // Long enough for the durable mark to be stored.
-                self.sleep_us(1_100_000).await;
+                self.world.sleep_us(1_100_000).await;
             }
             // With a `flush_after` of 1 µs, the flush timer would fire so often during a delayed
             // write that the process would exceed `TASK_POLLS_MAX`.
@@ -171,7 +132,7 @@ impl<'a> SimulatedProcess<'a> {
         }
         // After a large batch, the partition bypasses the journal for a second. Wait until it uses
         // the journal again.
-        self.sleep_us(1_100_000).await;
+        self.world.sleep_us(1_100_000).await;
         for op in [IoOp::Write, IoOp::Sync] {
             self.world.sim.disk().inject(Fault::delay(Duration::from_secs(1)).of(op).on(".log"));
         }
@@ -193,7 +154,7 @@ impl<'a> SimulatedProcess<'a> {
             if self.is_uploading() {
                 break;
             }
-            self.sleep_us(2_000).await;
+            self.world.sleep_us(2_000).await;
         }
     }
 
@@ -206,11 +167,10 @@ impl<'a> SimulatedProcess<'a> {
         }
         let LogModel { start, end, .. } = *world.oracle.borrow().only_possible_log();
         self.make_visible_up_to(end).await?;
-        world
-            .peers
-            .iter()
-            .for_each(|peers| peers.copy_from(world.oracle.borrow().only_possible_log(), || false));
-        self.sleep_us(60_000_000).await;
+        if let Some(peers) = &world.peers {
+            peers.copy_from(world.oracle.borrow().only_possible_log(), || false);
+        }
+        self.world.sleep_us(60_000_000).await;
         world.oracle.borrow_mut().record_missing_offsets_repaired();
         world
             .tier
@@ -223,30 +183,6 @@ impl<'a> SimulatedProcess<'a> {
         let bounds =
             self.client.set_visible(PARTITION_ID, end).await.map_err(|error| error.to_string())?;
         self.world.oracle.borrow_mut().record_success(SuccessReply::Bounds(bounds))
-    }
-
-    async fn sleep_us(&self, us: u64) {
-        self.world.sim.clock().sleep(Duration::from_micros(us)).await;
-    }
-
-    /// Injects a crash or an error into one of the next disk operations.
-    fn inject_fault(&mut self) -> CheckResult {
-        let (op, path, count) = choose_one_of(&mut self.rng, FAULTABLE_OPS_PATHS_AND_COUNTS);
-        let is_crash = self.injected_crash.is_none() && self.rng.chance(3, 5);
-        let fault = match is_crash {
-            true => Fault::halt(),
-            false => {
-                Fault::fail(choose_one_of(&mut self.rng, &[errno::EIO, errno::EIO, errno::ENOSPC]))
-            }
-        };
-        let fault = fault.of(op).on(path).from_nth(self.rng.between(1, count));
-        self.world.log_event(&format!("{fault:?}"))?;
-        let id = self.world.sim.disk().inject(fault);
-        match is_crash {
-            true => self.injected_crash = Some(id),
-            false => self.injected_errors.push(id),
-        }
-        Ok(())
     }
 
     /// Sends `script`, or else random requests, then checks their responses. Returns false if the
@@ -287,9 +223,11 @@ impl<'a> SimulatedProcess<'a> {
                 Request::TruncateOrReset(_) | Request::ExpectOffsets { .. }
                     if has_faults && self.rng.chance(1, 2) =>
                 {
-                    self.inject_fault()?
+                    world.inject_fault(FAULT_POINTS, &mut self.rng)
                 }
-                _ if has_faults && self.rng.chance(1, 40) => self.inject_fault()?,
+                _ if has_faults && self.rng.chance(1, 40) => {
+                    world.inject_fault(FAULT_POINTS, &mut self.rng)
+                }
                 // A slow read lets later requests overtake this one.
                 Request::Poll(_) | Request::ReadBatches(_) if self.rng.chance(1, 2) => {
                     let slow = Fault::delay(Duration::from_millis(50)).of(IoOp::Read);
@@ -297,7 +235,7 @@ impl<'a> SimulatedProcess<'a> {
                 }
                 _ => {}
             }
-            world.log_event(&format!("{request:?}"))?;
+            world.log_with_disk_trace(&format!("{request:?}"))?;
             match request {
                 Request::TruncateOrReset(Cut::Truncate(_))
                     if world.backlog.get() == BacklogState::Journaled =>
@@ -313,7 +251,7 @@ impl<'a> SimulatedProcess<'a> {
             calls.push((send(&self.client, &request), request));
             if self.rng.chance(1, 4) {
                 let pause_us = self.rng.below(3_000);
-                self.sleep_us(pause_us).await;
+                self.world.sleep_us(pause_us).await;
             }
         }
         let has_snapshot = calls.iter().any(|(_, request)| matches!(request, Request::Snapshot));
@@ -321,18 +259,20 @@ impl<'a> SimulatedProcess<'a> {
         self.has_just_truncated = false;
         for (call, request) in calls {
             let response = call.await;
-            world.log_event(&format!("{request:?} -> {response:?}"))?;
+            world.log_with_disk_trace(&format!("{request:?} -> {response:?}"))?;
             self.record_response_coverage(&request, &response);
             let mut oracle = world.oracle.borrow_mut();
             match response {
                 Ok(SuccessReply::Snapshot(snapshot)) => {
                     if snapshot.end().next_offset < oracle.only_possible_log().end
-                        && !self.has_injected_error_fired()
+                        && !self.world.has_injected_error_fired()
                     {
                         return Err(format!("{snapshot:?} lacks earlier appends"));
                     }
-                    world
-                        .check_snapshot_completeness(&snapshot, self.has_injected_error_fired())?;
+                    world.check_snapshot_completeness(
+                        &snapshot,
+                        self.world.has_injected_error_fired(),
+                    )?;
                     let seen = world.back_up(&snapshot, oracle.end_of_missing_offsets())?;
                     oracle.record_success(SuccessReply::Read(seen))?;
                 }
@@ -366,7 +306,9 @@ impl<'a> SimulatedProcess<'a> {
         (kind, error): (ErrorClass, String),
     ) -> CheckResult<ErrorClass> {
         match kind {
-            ErrorClass::Unchanged | ErrorClass::Unknown if self.has_injected_error_fired() => {
+            ErrorClass::Unchanged | ErrorClass::Unknown
+                if self.world.has_injected_error_fired() =>
+            {
                 Ok(kind)
             }
             _ => Err(format!("an error that no fault explains: {error}")),
@@ -431,18 +373,13 @@ impl<'a> SimulatedProcess<'a> {
             let is_in_place = reopened.is_some();
             let opened = match reopened {
                 Some(report) => Ok(report),
-                None => self.open().await,
+                None => self.world.close_and_open(&self.shards).await,
             };
-            self.world.log_event(&format!("opened: {opened:?}"))?;
+            self.world.log_with_disk_trace(&format!("opened: {opened:?}"))?;
+            opened.iter().try_for_each(check_undamaged)?;
             match opened {
-                Ok(report) if !report.damage.is_empty() => {
-                    return Err(format!("recovery reports damage: {:?}", report.damage));
-                }
                 Ok(report) if report.read_only => {
-                    self.require_injected_cause((
-                        ErrorClass::Unknown,
-                        "the log is read-only".to_owned(),
-                    ))?;
+                    self.require_injected_cause((ErrorClass::Unknown, "it is read-only".into()))?;
                 }
                 Ok(_) if self.verify_log_if_readable(is_in_place).await? => {
                     self.is_recovering = false;
@@ -468,18 +405,6 @@ impl<'a> SimulatedProcess<'a> {
             }
         }
         Err(format!("the partition is unusable after {RECOVERY_ATTEMPTS_MAX} recoveries"))
-    }
-
-    async fn open(&self) -> Result<OpenReport, ControlError> {
-        // The error is ignored, because the partition may already be closed or failed.
-        let _ = self.shards.close(PARTITION_ID).await;
-        let location = Location {
-            root: "/".into(),
-            dir: PARTITION_DIR.into(),
-            partition_id: 0,
-            incarnation: INCARNATION,
-        };
-        self.shards.open(PARTITION_ID, location, self.world.config.clone()).await
     }
 
     /// Reads the whole log and checks it against the oracle. Returns false if an injected error
@@ -509,7 +434,7 @@ impl<'a> SimulatedProcess<'a> {
                 Err(error) => return self.require_injected_cause(error).map(|_| false),
             }
         }
-        self.world.log_event(&format!("recovered {bounds:?}"))?;
+        self.world.log_with_disk_trace(&format!("recovered {bounds:?}"))?;
         if self.world.oracle.borrow_mut().recover_and_detect_partial_truncation(
             bounds,
             &seen,

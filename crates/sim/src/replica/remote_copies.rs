@@ -14,9 +14,7 @@ use corelog_storage::{RepairSource, SourceError, TierConfig};
 
 use super::CheckResult;
 use super::oracle::LogModel;
-use crate::params::choose_one_of;
-
-pub(super) const INCARNATION: u64 = 1;
+use crate::single_partition::INCARNATION;
 
 /// The committed batches that the peers hold. A damaged batch has no bytes.
 #[derive(Default)]
@@ -53,9 +51,9 @@ pub(super) struct SimulatedBucket {
 impl SimulatedBucket {
     pub(super) fn random(sim: &Sim, rng: &mut Rng) -> Self {
         let mut config = TierConfig::default();
-        config.local_bytes = choose_one_of(rng, &[0, 0, 0, 2 << 20]);
+        config.local_bytes = rng.pick(&[0, 0, 0, 2 << 20]);
         config.seal_after = rng.chance(1, 3).then_some(Duration::from_millis(50));
-        config.delete_after = Duration::from_millis(choose_one_of(rng, &[0, 1_000]));
+        config.delete_after = Duration::from_millis(rng.pick(&[0, 1_000]));
         let owner = Rc::new(Cell::new(Owner { id: 1, sequence: 0, is_claimed: false }));
         SimulatedBucket { store: SimStore::new(sim.platform(), rng.next_u64()), config, owner }
     }

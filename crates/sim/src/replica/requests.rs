@@ -13,7 +13,6 @@ use corelog_storage::{Ack, Cut, From, PollQuery};
 
 use super::oracle::LogModel;
 use crate::batches::message_id;
-use crate::params::choose_one_of;
 
 /// There are only a few batch sizes, so that a batch appended after a truncation often has the same
 /// length as the one that it replaces. If the truncation left old batches in the file, they then
@@ -33,33 +32,22 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    fn random(offset: u64, rng: &mut Rng) -> Self {
-        Batch::with_count_and_payload_len(
-            offset,
-            choose_one_of(rng, MESSAGE_COUNTS_AND_PAYLOAD_LENS),
-            rng,
-        )
+    fn random(offset: u64, rng: &mut Rng) -> Rc<Self> {
+        Batch::new(offset, rng.pick(MESSAGE_COUNTS_AND_PAYLOAD_LENS), rng)
     }
 
-    fn with_count_and_payload_len(
-        offset: u64,
-        (count, len): (usize, usize),
-        rng: &mut Rng,
-    ) -> Self {
+    /// Generates `count` messages with `len` payload bytes each.
+    fn new(offset: u64, (count, len): (usize, usize), rng: &mut Rng) -> Rc<Self> {
         let number = rng.next_u64() >> 16;
-        let mut builder = BatchBuilder::new();
         let payload = vec![number as u8 | 1; len];
-        for index in 0..count {
-            let message = Message::new(&payload).id(message_id(number, index));
-            builder.push(message.origin_timestamp(1)).expect("far below the limits of a batch");
-        }
-        let mut bytes = builder.finish().expect("at least one message");
+        let message = |at| Message::new(&payload).id(message_id(number, at)).origin_timestamp(1);
+        let mut bytes = BatchBuilder::build((0..count).map(message)).expect("a small batch");
         // A batch that replaces a truncated batch may have a lower timestamp than the original.
         let timestamp =
             offset * TIMESTAMP_US_PER_OFFSET + rng.between(1, TIMESTAMP_US_PER_OFFSET - 1);
         let header = admit(&bytes).expect("a valid batch").stamp(0, offset, timestamp);
         bytes[..BATCH_HEADER_LEN].copy_from_slice(&header);
-        Batch { id: number, offsets: offset..offset + count as u64, bytes: bytes.into() }
+        Rc::new(Batch { id: number, offsets: offset..offset + count as u64, bytes: bytes.into() })
     }
 }
 
@@ -91,25 +79,18 @@ impl Request {
     pub(super) fn random_expect_offsets_request(log: &LogModel, rng: &mut Rng) -> Self {
         let mut missing: Vec<Rc<Batch>> = Vec::new();
         for _ in 0..rng.below(6) {
-            missing.push(Rc::new(Batch::random(
-                missing.last().map_or(log.end, |it| it.offsets.end),
-                rng,
-            )));
+            missing.push(Batch::random(missing.last().map_or(log.end, |it| it.offsets.end), rng));
         }
         Request::ExpectOffsets {
-            start: choose_one_of(rng, &[log.initial_start, log.initial_start, u64::MAX]),
+            start: rng.pick(&[log.initial_start, log.initial_start, u64::MAX]),
             missing,
         }
     }
 
     /// Returns appends that fill a segment and begin the next.
     pub(super) fn requests_to_fill_segment(log: &LogModel, rng: &mut Rng) -> Vec<Self> {
-        let append = |at| {
-            Request::Append(
-                Rc::new(Batch::with_count_and_payload_len(log.end + at, (4, 135_000), rng)),
-                Ack::Durable,
-            )
-        };
+        let append =
+            |at| Request::Append(Batch::new(log.end + at, (4, 135_000), rng), Ack::Durable);
         [0, 4, 8].map(append).into()
     }
 
@@ -117,12 +98,8 @@ impl Request {
     /// large for the journal, which forces a drain. Everything before the large batch is made
     /// visible.
     pub(super) fn requests_to_force_drain(log: &LogModel, rng: &mut Rng) -> Vec<Self> {
-        let mut append = |offset, len| {
-            Request::Append(
-                Rc::new(Batch::with_count_and_payload_len(offset, (1, len), rng)),
-                Ack::Durable,
-            )
-        };
+        let mut append =
+            |offset, len| Request::Append(Batch::new(offset, (1, len), rng), Ack::Durable);
         vec![Request::SetVisible(log.end + 1), append(log.end, 100), append(log.end + 1, 180_000)]
     }
 
@@ -147,8 +124,8 @@ impl Request {
         match rng.below(50) {
             0..26 => {
                 let offset = if rng.chance(1, 30) { anywhere } else { end };
-                let ack = choose_one_of(rng, &[Ack::Appended, Ack::Written, Ack::Durable]);
-                Request::Append(Rc::new(Batch::random(offset, rng)), ack)
+                let ack = rng.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
+                Request::Append(Batch::random(offset, rng), ack)
             }
             26..32 => {
                 let starts = log.batches.iter().map(|batch| batch.offsets.start);
@@ -156,17 +133,17 @@ impl Request {
                     starts.filter(|offset| *offset >= min_truncation_offset).collect();
                 valid.push(end);
                 // Short truncations are more common, so that logs grow to several segments.
-                Request::TruncateOrReset(Cut::Truncate(
-                    choose_one_of(rng, &valid).max(choose_one_of(rng, &valid)),
-                ))
+                Request::TruncateOrReset(Cut::Truncate(rng.pick(&valid).max(rng.pick(&valid))))
             }
             32 => Request::TruncateOrReset(Cut::Truncate(anywhere)),
-            33 | 48 => Request::TruncateOrReset(Cut::Reset(choose_one_of(
-                rng,
-                &[min_truncation_offset, anywhere, end, end + 100],
-            ))),
+            33 | 48 => Request::TruncateOrReset(Cut::Reset(rng.pick(&[
+                min_truncation_offset,
+                anywhere,
+                end,
+                end + 100,
+            ]))),
             34..37 => Request::SetVisible(anywhere),
-            37..39 | 49 => Request::Trim(choose_one_of(rng, &[anywhere, u64::MAX])),
+            37..39 | 49 => Request::Trim(rng.pick(&[anywhere, u64::MAX])),
             39..42 => Request::Poll(random_query(anywhere, rng)),
             42..46 => Request::ReadBatches(random_query(anywhere, rng)),
             _ => Request::Snapshot,
@@ -176,8 +153,7 @@ impl Request {
 
 fn random_query(offset: u64, rng: &mut Rng) -> PollQuery {
     let by_time = From::Timestamp(offset * TIMESTAMP_US_PER_OFFSET);
-    let from = choose_one_of(rng, &[From::Offset(offset), From::Offset(0), From::Last(2), by_time]);
-    let query =
-        PollQuery::new(from, choose_one_of(rng, &[1, 4, 1_000]), choose_one_of(rng, &[1, 8 << 20]));
-    PollQuery { max_wait: Duration::from_millis(choose_one_of(rng, &[0, 0, 20])), ..query }
+    let from = rng.pick(&[From::Offset(offset), From::Offset(0), From::Last(2), by_time]);
+    let query = PollQuery::new(from, rng.pick(&[1, 4, 1_000]), rng.pick(&[1, 8 << 20]));
+    PollQuery { max_wait: Duration::from_millis(rng.pick(&[0, 0, 20])), ..query }
 }

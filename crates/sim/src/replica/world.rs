@@ -2,86 +2,69 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_format::BatchHeader;
-use corelog_format::{FileKind, parse_file_name, segment_file_name};
 use corelog_io::IoOp;
-use corelog_io::sim::{Event, Rng, Sim};
+use corelog_io::sim::{Event, Rng};
 use corelog_storage::{LogConfig, SEGMENT_BYTES_MIN, SharedLimits, Snapshot};
 
 use super::CheckResult;
 use super::oracle::{Oracle, ReadContent, ReadResult};
 use super::remote_copies::{BatchesOnPeers, SimulatedBucket};
-use crate::history::History;
-use crate::journal_tier_setup::BacklogState;
-use crate::params::choose_one_of;
-use crate::{CoverageCounts, Probe, Scenario};
-
-pub(super) const PARTITION_DIR: &str = "/replica";
-pub(super) const JOURNAL_PATH: &str = "/journal";
+use crate::Probe;
+use crate::journal_tier_setup::{BacklogState, segment_offset_in};
+use crate::simulation::{RunSettings, Simulation};
+use crate::single_partition::{JOURNAL_PATH, Machine, PARTITION_DIR, segment_path};
 
 pub(super) struct World {
-    pub(super) sim: Sim,
-    pub(super) config: LogConfig,
+    machine: Machine,
     pub(super) limits: SharedLimits,
     pub(super) oracle: RefCell<Oracle>,
-    pub(super) history: RefCell<History>,
-    pub(super) probes: RefCell<CoverageCounts>,
-    pub(super) is_journaled: bool,
-    pub(super) journal_file_exists: Cell<bool>,
     pub(super) backlog: Cell<BacklogState>,
     pub(super) tier: Option<SimulatedBucket>,
     /// The other replicas, from which missing batches are fetched. Only runs with peers create
     /// offsets without batches.
     pub(super) peers: Option<Arc<BatchesOnPeers>>,
-    /// The segments that are hard-linked into a backup.
-    segments_linked_into_backup: RefCell<BTreeSet<PathBuf>>,
 }
 
-pub(super) fn segment_path(segment: u64) -> PathBuf {
-    Path::new(PARTITION_DIR).join(segment_file_name(segment))
-}
+impl Deref for World {
+    type Target = Machine;
 
-fn segment_offset_from_path(path: &Path) -> Option<u64> {
-    let (segment, kind) = parse_file_name(path.strip_prefix(PARTITION_DIR).ok()?.to_str()?)?;
-    (kind == FileKind::Log).then_some(segment)
+    fn deref(&self) -> &Machine {
+        &self.machine
+    }
 }
 
 impl World {
-    pub(super) fn new(rng: &mut Rng, events: usize) -> Self {
+    pub(super) fn new(settings: RunSettings, rng: &mut Rng) -> Self {
         let config = LogConfig {
             segment_bytes: SEGMENT_BYTES_MIN,
             enforce_fsync: rng.chance(1, 3),
             preallocate_segments: rng.chance(1, 4),
-            flush_after: Duration::from_micros(choose_one_of(rng, &[1, 500, 100_000])),
-            index_step: choose_one_of(rng, &[4 << 10, 64 << 10]),
+            flush_after: Duration::from_micros(rng.pick(&[1, 500, 100_000])),
+            index_step: rng.pick(&[4 << 10, 64 << 10]),
             ..LogConfig::default()
         };
         let limits = SharedLimits {
-            cache_bytes: choose_one_of(rng, &[0, 64 << 10, 16 << 20]),
-            open_files: choose_one_of(rng, &[1, 256]),
-            write_bytes: choose_one_of(rng, &[64 << 10, 1 << 20]),
-            read_bytes: choose_one_of(rng, &[64 << 10, 1 << 20]),
-            read_ahead_bytes: choose_one_of(rng, &[0, 16 << 20]),
+            cache_bytes: rng.pick(&[0, 64 << 10, 16 << 20]),
+            open_files: rng.pick(&[1, 256]),
+            write_bytes: rng.pick(&[64 << 10, 1 << 20]),
+            read_bytes: rng.pick(&[64 << 10, 1 << 20]),
+            read_ahead_bytes: rng.pick(&[0, 16 << 20]),
             ..SharedLimits::default()
         };
-        let sim = Sim::new(rng.next_u64());
-        let tier = rng.chance(1, 3).then(|| SimulatedBucket::random(&sim, rng));
+        let simulation = Simulation::new(settings, rng.next_u64());
+        let tier = rng.chance(1, 3).then(|| SimulatedBucket::random(&simulation.sim, rng));
+        let is_journaled = rng.chance(1, if tier.is_some() { 2 } else { 4 });
         World {
-            is_journaled: rng.chance(1, if tier.is_some() { 2 } else { 4 }),
-            journal_file_exists: Cell::default(),
             backlog: Cell::default(),
             peers: rng.chance(1, 2).then(Arc::default),
             tier,
-            sim,
             oracle: RefCell::new(Oracle::new(config.enforce_fsync)),
-            history: RefCell::new(History::new(events)),
-            probes: RefCell::new(CoverageCounts::new(Scenario::Replica)),
-            segments_linked_into_backup: RefCell::default(),
-            config,
+            machine: Machine::new(simulation, config, is_journaled),
             limits,
         }
     }
@@ -94,18 +77,13 @@ impl World {
 
     /// The first offset of the last segment.
     pub(super) fn active_segment_first_offset(&self) -> u64 {
-        self.sim
-            .disk()
-            .files()
-            .iter()
-            .filter_map(|path| segment_offset_from_path(path))
-            .max()
-            .unwrap_or(0)
+        let files = self.sim.disk().files();
+        files.iter().filter_map(|path| segment_offset_in(PARTITION_DIR, path)).max().unwrap_or(0)
     }
 
     /// Updates `backlog`, and counts the coverage probes that a disk operation reaches.
     fn record_disk_event_coverage(&self, event: &Event) {
-        let segment = segment_offset_from_path(&event.path);
+        let segment = segment_offset_in(PARTITION_DIR, &event.path);
         self.backlog
             .update(|it| it.after_disk_event(event, JOURNAL_PATH.as_ref(), segment.is_some()));
         if event.op == IoOp::Rename && event.path.ends_with("repair.tmp") {
@@ -120,40 +98,11 @@ impl World {
         }
     }
 
-    pub(super) fn record_coverage(&self, probe: Probe) {
-        self.probes.borrow_mut().record_reached(probe);
-    }
-
-    /// Records the disk operations since the last call, then `event`. Fails if an operation
-    /// modified a segment that is hard-linked into a backup.
-    pub(super) fn log_event(&self, event: &str) -> CheckResult {
-        let trace = self.sim.disk().trace();
-        let now_us = self.sim.clock().elapsed().as_micros();
-        self.sim.disk().clear_trace();
-        let mut history = self.history.borrow_mut();
-        history.hash_disk_events(&trace);
+    /// Checks and records the disk operations since the last call, then `event`.
+    pub(super) fn log_with_disk_trace(&self, event: &str) -> CheckResult {
+        let trace = self.check_disk_trace(Probe::LinkCopied)?;
         trace.iter().for_each(|event| self.record_disk_event_coverage(event));
-        for Event { op, path, to, at, errno, .. } in &trace {
-            let modifies =
-                matches!(op, IoOp::Write | IoOp::SetLen | IoOp::Allocate) && at.is_some();
-            let is_step = matches!(op, IoOp::Sync | IoOp::SyncDir | IoOp::Rename | IoOp::Remove);
-            if modifies || is_step || errno.is_some() {
-                let at = at.map(|at| format!(" at {at}")).unwrap_or_default();
-                let errno = errno.map(|errno| format!(": errno {errno}")).unwrap_or_default();
-                history.record(now_us as u64, &format!("    {op:?} {}{at}{errno}", path.display()));
-            }
-            let mut linked = self.segments_linked_into_backup.borrow_mut();
-            if modifies && linked.contains(path) {
-                return Err(format!("{op:?} modified {}, which a backup shares", path.display()));
-            }
-            if matches!(op, IoOp::Remove | IoOp::Rename) {
-                linked.remove(path);
-            }
-            if to.as_ref().is_some_and(|to| linked.remove(to)) {
-                self.record_coverage(Probe::LinkCopied);
-            }
-        }
-        history.record(now_us as u64, event);
+        self.log_event(event);
         Ok(())
     }
 
@@ -206,15 +155,13 @@ impl World {
         let mut bytes = Vec::new();
         let lost = |error| format!("a segment of {snapshot:?} is lost: {error}");
         for segment in snapshot.sealed() {
-            let path = segment_path(*segment);
             if *segment >= from {
-                bytes.extend(disk.contents(&path).map_err(lost)?);
+                bytes.extend(disk.contents(segment_path(*segment)).map_err(lost)?);
             }
             // Strip preallocated zeros, which may remain if the sync during sealing failed. No
             // generated batch ends in a zero.
             bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
-            disk.hard_link(&path).map_err(lost)?;
-            self.segments_linked_into_backup.borrow_mut().insert(path);
+            self.link_into_backup(*segment).map_err(lost)?;
         }
         let mut active = disk.contents(segment_path(end.segment)).map_err(lost)?;
         active.truncate(end.position as usize);

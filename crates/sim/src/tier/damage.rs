@@ -14,7 +14,6 @@ use corelog_io::sim::Rng;
 use super::CheckResult;
 use super::world::{INCARNATION, World};
 use crate::Probe;
-use crate::params::choose_one_of;
 
 /// The files and objects that were damaged since the local disk and the bucket were last checked to
 /// be intact.
@@ -65,7 +64,7 @@ fn damage_bytes(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
     let mut bytes = bytes.to_vec();
     let at = rng.index(bytes.len().max(1));
     match rng.below(6) {
-        0 => bytes.truncate(choose_one_of(rng, &[0, at])),
+        0 => bytes.truncate(rng.pick(&[0, at])),
         1 => bytes[at..].fill(0),
         2 | 3 => *bytes.get_mut(at)? ^= 1 << rng.below(8),
         _ => return None,
@@ -90,8 +89,8 @@ impl World {
         let local = &segments[segments.partition_point(|segment| segment.base < local_start)..];
         for _ in 0..rng.between(1, 4) {
             match rng.below(12) {
-                0..7 if !local.is_empty() => self.damage_segment(choose_one_of(rng, local), rng),
-                7 => self.damage_object(choose_one_of(rng, &segments), FileKind::Index, rng),
+                0..7 if !local.is_empty() => self.damage_segment(rng.pick(local), rng),
+                7 => self.damage_object(rng.pick(&segments), FileKind::Index, rng),
                 8 | 9
                     if had_finished_background_work
                         || !self.expected_bucket_owner_state().has_rebuilt_manifest.get() =>
@@ -178,7 +177,7 @@ impl World {
         });
         self.damage.borrow_mut().was_manifest_rolled_back |= older.is_some();
         older
-            .inspect(|_| self.log_event("an older manifest returns"))
+            .inspect(|_| self.log_with_disk_trace("an older manifest returns"))
             .or_else(|| damage_bytes(manifest, rng))
     }
 
@@ -197,7 +196,7 @@ impl World {
         let disk = self.sim.disk();
         let path = format!("{}/{name}", self.expected_bucket_owner_state().dir());
         let Some(before) = self.read_file(name) else { return };
-        self.log_event(&format!(
+        self.log_with_disk_trace(&format!(
             "damaged {path}: {:?} of {} bytes",
             bytes.as_ref().map(Vec::len),
             before.len()
@@ -208,7 +207,10 @@ impl World {
     }
 
     fn replace_object(&self, key: &str, bytes: Option<Vec<u8>>) {
-        self.log_event(&format!("damaged object {key}: {:?} bytes", bytes.as_ref().map(Vec::len)));
+        self.log_with_disk_trace(&format!(
+            "damaged object {key}: {:?} bytes",
+            bytes.as_ref().map(Vec::len)
+        ));
         self.store.with(|objects| match bytes {
             Some(bytes) => objects.insert(key.to_owned(), bytes.into()),
             None => objects.remove(key),

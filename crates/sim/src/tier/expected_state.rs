@@ -3,10 +3,10 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use corelog_format::journal_file_name;
 use corelog_format::tier::{Owner, PublishedManifest};
-use corelog_format::{FileKind, parse_file_name};
 use corelog_io::sim::Rng;
 
 pub(super) struct ExpectedNodeState {
@@ -70,21 +70,14 @@ impl ExpectedNodeState {
         ExpectedNodeState {
             node_number: self.node_number + 1,
             bucket_owner_record: Cell::new(owner),
-            first_written_offset_by_node: self
-                .first_written_offset_by_node
-                .iter()
-                .copied()
-                .chain([end])
-                .collect(),
+            first_written_offset_by_node: [&self.first_written_offset_by_node[..], &[end]].concat(),
             durable_end: Cell::new(end),
             lowest_allowed_start: Cell::new(start),
             highest_allowed_start: Cell::new(start.max(manifest.visible_start)),
             lowest_exact_start: Cell::new(manifest.visible_start),
             highest_exact_start: Cell::new(manifest.visible_start),
             timestamps_by_base_offset: RefCell::new(timestamps),
-            has_rebuilt_manifest: Cell::new(false),
-            earlier_bucket_manifest: RefCell::default(),
-            has_journal: Cell::new(false),
+            ..ExpectedNodeState::for_first_node()
         }
     }
 
@@ -92,10 +85,9 @@ impl ExpectedNodeState {
         format!("/{}", self.node_number)
     }
 
-    /// Returns the first offset of the segment at `path`, if the segment belongs to this node.
-    pub(super) fn segment_offset_from_path(&self, path: &Path) -> Option<u64> {
-        let (base, kind) = parse_file_name(path.strip_prefix(self.dir()).ok()?.to_str()?)?;
-        (kind == FileKind::Log).then_some(base)
+    /// The path of the node's journal, which half of the seeds use.
+    pub(super) fn journal_path(&self) -> PathBuf {
+        Path::new("/").join(journal_file_name(self.node_number as u32))
     }
 
     pub(super) fn payload(&self, offset: u64) -> Vec<u8> {

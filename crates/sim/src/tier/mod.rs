@@ -7,13 +7,11 @@
 //! | --- | --- |
 //! | `world` | the state that survives a crash (disk, bucket, expected state), and the bucket's invariants |
 //! | `expected_state` | the expected content of one node's log |
-//! | `journal` | the journal, which half of the seeds use |
 //! | `damage` | damage to one copy, and the check that it was repaired |
 //! | `node` | a running node: appends, trims and checked polls |
 
 mod damage;
 mod expected_state;
-mod journal;
 mod node;
 mod world;
 
@@ -23,8 +21,7 @@ use corelog_io::sim::{Fault, Rng, errno};
 use corelog_io::task::join_all;
 use corelog_io::{Clock, IoOp};
 
-use crate::outcome::{CheckResult, EndedRun, catch_violation};
-use crate::params::choose_one_of;
+use crate::simulation::{CheckResult, RunSettings, catch_violation};
 use crate::{Failure, Probe, Report, Scenario};
 use node::{Node, StartMode};
 use world::World;
@@ -32,14 +29,12 @@ use world::World;
 /// The number of task polls after which a process without faults counts as stuck.
 const TASK_POLLS_MAX: u64 = 3_000_000;
 
-pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
-    let mut rng = Rng::new(seed);
-    let world = World::new(&mut rng, events);
+pub(crate) fn run(settings: RunSettings) -> Result<Report, Box<Failure>> {
+    let mut rng = Rng::new(settings.seed);
+    let world = World::new(settings, &mut rng);
     let checked = catch_violation(|| run_processes(&world, &mut rng));
     let result = world.check_no_violation().and(checked);
-    let World { sim, history, probes, .. } = &world;
-    EndedRun { scenario: Scenario::Tier, seed, sim, history, probes }
-        .outcome(result, || format!("{:#?}\njournal: {}", world.tier_config, world.is_journaled))
+    world.outcome(result, || format!("{:#?}\njournal: {}", world.tier_config, world.is_journaled))
 }
 
 fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
@@ -50,7 +45,7 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
             let settled = world.sim.run_until_halt(TASK_POLLS_MAX, run_node_until_idle(world, rng));
             settled.ok_or("a process without faults is stuck")??;
         } else {
-            world.set_store_faults(choose_one_of(rng, &[0, 2, 10, 30]), rng.fork());
+            world.set_store_faults(rng.pick(&[0, 2, 10, 30]), rng.fork());
             let steps = rng.between(50, 12_000);
             world.sim.run_until_halt(steps, run_faulty_process(world, rng.fork())).transpose()?;
         }
@@ -65,7 +60,7 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
         // A restore from the bucket alone must recover the whole log.
         let end = node.expected.durable_end.get();
         world.restore_node_from_bucket().await?;
-        let restored = Node::start(world, world.expected_bucket_owner_state()).await?;
+        let restored = Node::start(world, StartMode::Service).await?;
         if restored.expected.durable_end.get() != end {
             return Err(format!("restored up to {} of {end}", restored.expected.durable_end.get()));
         }
@@ -87,19 +82,14 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
 /// Runs a node that may be outdated or serves a one-off command, and checks that it deletes
 /// nothing.
 async fn run_node_and_check_it_deletes_nothing(world: &World, rng: &mut Rng) -> CheckResult {
-    let mode = choose_one_of(
-        rng,
-        &[StartMode::OneOff, StartMode::Backup, StartMode::Fenced, StartMode::StaleCopy],
-    );
+    let mode =
+        rng.pick(&[StartMode::OneOff, StartMode::Backup, StartMode::Fenced, StartMode::StaleCopy]);
     // A node that runs on an outdated copy of its directory learns only from the bucket that it is
     // not the owner, so the object store must work in that mode.
     if mode != StartMode::StaleCopy {
-        world.set_store_faults(choose_one_of(rng, &[0, 10, 100]), rng.fork());
+        world.set_store_faults(rng.pick(&[0, 10, 100]), rng.fork());
     }
-    Node::start_as(world, world.expected_bucket_owner_state(), mode)
-        .await?
-        .check_deletes_nothing(mode)
-        .await
+    Node::start(world, mode).await?.check_deletes_nothing(mode).await
 }
 
 /// Starts a node without faults, and waits until it has nothing left to do.
@@ -110,7 +100,7 @@ async fn run_node_until_idle<'a>(world: &'a World, rng: &mut Rng) -> CheckResult
     if world.is_restoring.get() {
         world.restore_node_from_bucket().await?;
     }
-    let node = Node::start(world, world.expected_bucket_owner_state()).await?;
+    let node = Node::start(world, StartMode::Service).await?;
     if !world.damage.borrow().is_empty() && rng.chance(1, 2) {
         node.read_all(rng).await?;
     }
@@ -124,16 +114,14 @@ async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
     if world.is_restoring.get() {
         world.restore_node_from_bucket().await?;
     }
-    let node = Node::start(world, world.expected_bucket_owner_state()).await?;
+    let node = Node::start(world, StartMode::Service).await?;
     let disk = world.sim.disk();
     for _ in 0..rng.below(3) {
         node.has_disk_faults.set(true);
         let is_repair =
             !world.damage.borrow().damaged_local_segment_offsets.is_empty() && rng.chance(2, 3);
-        let (op, part) = choose_one_of(
-            &mut rng,
-            if is_repair { REPAIR_FAULT_POINTS } else { PUBLISH_FAULT_POINTS },
-        );
+        let (op, part) =
+            rng.pick(if is_repair { REPAIR_FAULT_POINTS } else { PUBLISH_FAULT_POINTS });
         let nth = rng.between(1, if is_repair { 2 } else { 4 });
         let fault = if rng.chance(1, 2) { Fault::halt() } else { Fault::fail(errno::ENOSPC) };
         disk.inject(fault.of(op).on(part).from_nth(nth).times(rng.between(1, 3)));
@@ -165,7 +153,7 @@ async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
                 return Ok(());
             }
             world.restore_node_from_bucket().await?;
-            let restored = Node::start(world, world.expected_bucket_owner_state()).await?;
+            let restored = Node::start(world, StartMode::Service).await?;
             restored.run_workload(&mut rng, 30, true).await
         }
     });

@@ -18,13 +18,13 @@ use corelog_storage::{
     SharedLimits, TierStats, TrimError,
 };
 
+use super::CheckResult;
 use super::expected_state::ExpectedNodeState;
 use super::world::{INCARNATION, World};
-use super::{CheckResult, journal};
-use crate::params::choose_one_of;
-use crate::{Probe, journal_tier_setup};
-
-const PARTITION_ID: PartitionId = PartitionId::new(0, 0, 0);
+use crate::Probe;
+use crate::journal_tier_setup::{
+    PARTITION_ID, claim_bucket, load_journal_for_replay, location, replace_journal, start_shard,
+};
 
 /// How a node is started. Only a `Service` node may delete segments or objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,20 +63,13 @@ pub(super) struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    pub(super) async fn start(
-        world: &'a World,
-        expected_state: Rc<ExpectedNodeState>,
-    ) -> CheckResult<Self> {
-        Self::start_as(world, expected_state, StartMode::Service).await
-    }
-
-    pub(super) async fn start_as(
-        world: &'a World,
-        expected_state: Rc<ExpectedNodeState>,
-        mode: StartMode,
-    ) -> CheckResult<Self> {
-        world.log_event(&format!("node {} starts as {mode:?}", expected_state.node_number));
-        let platform = world.sim.platform();
+    /// Starts the newest node.
+    pub(super) async fn start(world: &'a World, mode: StartMode) -> CheckResult<Self> {
+        let expected_state = world.expected_bucket_owner_state();
+        world.log_with_disk_trace(&format!(
+            "node {} starts as {mode:?}",
+            expected_state.node_number
+        ));
         let ownership = Arc::<Ownership>::default();
         let mut owner = expected_state.bucket_owner_record.get();
         match mode {
@@ -88,53 +81,36 @@ impl<'a> Node<'a> {
         if !matches!(mode, StartMode::Service | StartMode::OneOff) {
             owner.sequence = 0;
         }
-        let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
-        for endpoint in endpoints {
-            let shard = Shard::new(endpoint, platform.clone(), CopyOut, SharedLimits::default());
+        let (shards, client) = start_shard(&world.sim, SharedLimits::default(), |shard| {
             shard.use_tier(world.store.shared(), Arc::clone(&ownership), world.tier_config.clone());
-            platform.spawn().spawn(shard.run());
-        }
+        });
         let owned = Rc::clone(&expected_state);
         let bucket = Bucket::new(world.store.shared(), Arc::clone(&ownership), owner, 0);
-        journal_tier_setup::claim_bucket(&world.sim, bucket, INCARNATION, move |owner| {
+        claim_bucket(&world.sim, bucket, INCARNATION, move |owner| {
             owned.bucket_owner_record.set(owner)
         });
-        let location = Location {
-            root: "/".into(),
-            dir: expected_state.dir().into(),
-            partition_id: 0,
-            incarnation: INCARNATION,
-        };
+        let location = location(&expected_state.dir(), INCARNATION);
+        let has_journal = &expected_state.has_journal;
         let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
         let open = async {
             if world.is_journaled {
-                journal_tier_setup::load_journal_for_replay(
-                    journal::path(&expected_state),
-                    &expected_state.has_journal,
-                    &shards,
-                )
-                .await?;
+                load_journal_for_replay(expected_state.journal_path(), has_journal, &shards)
+                    .await?;
             }
             let report = shards.open(PARTITION_ID, location, config).await?;
             (report.replayed_batches > 0).then(|| world.record_coverage(Probe::TieredReplay));
             if world.is_journaled {
-                journal_tier_setup::replace_journal(
-                    &world.sim,
-                    journal::path(&expected_state),
-                    &expected_state.has_journal,
-                    &shards,
-                )
-                .await?;
+                replace_journal(&world.sim, expected_state.journal_path(), has_journal, &shards)
+                    .await?;
             }
             Ok::<_, Box<dyn Error>>(report)
         };
         let report = open.await.map_err(|error| format!("the start failed: {error}"))?;
-        world.log_event(&format!("opened: {}, {:?}", report.row, report.damage));
+        world.log_with_disk_trace(&format!("opened: {}, {:?}", report.row, report.damage));
         if !report.damage.is_empty() && world.damage.borrow().is_empty() {
             return Err(format!("recovery reports {:?} without damage", report.damage));
         }
         world.backlog.take();
-        let client = shards.client(&ClientLimits::default());
         Ok(Node {
             was_start_offset_lost: expected_state.has_rebuilt_manifest.get()
                 && world.damage.borrow().is_bucket_manifest_copy_damaged,
@@ -223,8 +199,7 @@ impl<'a> Node<'a> {
                     self.scrub_segment_and_get_next_offset(rng.between(start, end)).await?;
                 }
                 15 if self.world.has_exact_trims => {
-                    let highest =
-                        choose_one_of(rng, &[first.midpoint(end), first.midpoint(end), end]);
+                    let highest = rng.pick(&[first.midpoint(end), first.midpoint(end), end]);
                     self.trim_exactly(rng.between(first, highest)).await?
                 }
                 _ if reads => drop(self.poll(rng, first, end, true).await?),
@@ -252,7 +227,7 @@ impl<'a> Node<'a> {
     async fn scrub_segment_and_get_next_offset(&self, offset: u64) -> CheckResult<Option<u64>> {
         let scrubbed = self.client.scrub(PARTITION_ID, offset, 100 << 20).await;
         let scrubbed = scrubbed.map_err(|error| format!("a scrub failed: {error}"))?;
-        self.world.log_event(&format!("at {offset}: {scrubbed:?}"));
+        self.world.log_with_disk_trace(&format!("at {offset}: {scrubbed:?}"));
         if scrubbed.damaged > 0 && self.world.damage.borrow().is_empty() {
             return Err(format!("a scrub at {offset} reports {scrubbed:?} without damage"));
         }
@@ -272,15 +247,13 @@ impl<'a> Node<'a> {
     }
 
     async fn append(&self, end: u64, count: u64) -> CheckResult {
-        let mut batch = BatchBuilder::new();
-        for offset in end..end + count {
-            batch.push(Message::new(&self.expected.payload(offset))).expect("a small batch");
-        }
-        let batch = batch.finish().expect("it has a message").into();
+        let payloads = Vec::from_iter((end..end + count).map(|at| self.expected.payload(at)));
+        let messages = payloads.iter().map(|payload| Message::new(payload));
+        let batch = BatchBuilder::build(messages).expect("a small batch").into();
         let Ok(appended) = self.client.append(PARTITION_ID, batch, Ack::Durable).await else {
             return Ok(());
         };
-        self.world.log_event(&format!(
+        self.world.log_with_disk_trace(&format!(
             "node {} appended {end}..{}",
             self.expected.node_number,
             end + count
@@ -298,7 +271,7 @@ impl<'a> Node<'a> {
         self.expected.highest_allowed_start.update(|requested| requested.max(up_to));
         let local_start = self.world.first_local_offset(&self.expected);
         if let Ok(trimmed) = self.client.trim(PARTITION_ID, up_to).await {
-            self.world.log_event(&format!(
+            self.world.log_with_disk_trace(&format!(
                 "node {} trimmed to {}",
                 self.expected.node_number, trimmed.start
             ));
@@ -314,7 +287,8 @@ impl<'a> Node<'a> {
         expected.highest_exact_start.update(|requested| requested.max(offset));
         let result = self.client.delete_before(PARTITION_ID, offset).await;
         let node = expected.node_number;
-        self.world.log_event(&format!("node {node} trims exactly to {offset}: {result:?}"));
+        self.world
+            .log_with_disk_trace(&format!("node {node} trims exactly to {offset}: {result:?}"));
         match result {
             Ok(_) => expected.lowest_exact_start.update(|start| start.max(offset)),
             Err(ControlError::Trim(error @ TrimError::BeyondEnd { .. })) => {
@@ -336,13 +310,8 @@ impl<'a> Node<'a> {
     ) -> CheckResult<u64> {
         let mut first = if has_faults { rng.between(start, end) } else { start };
         let mut from = From::Offset(first);
-        let stamped = self
-            .expected
-            .timestamps_by_base_offset
-            .borrow()
-            .range(first..)
-            .next()
-            .map(|(at, time)| (*at, *time));
+        let timestamps = &self.expected.timestamps_by_base_offset;
+        let stamped = timestamps.borrow().range(first..).next().map(|(at, time)| (*at, *time));
         if let Some((offset, time)) = stamped.filter(|_| has_faults && rng.chance(1, 3)) {
             (first, from) = (offset, From::Timestamp(time));
         }
@@ -351,8 +320,8 @@ impl<'a> Node<'a> {
         let is_at_exact_start = from == From::Offset(self.expected.lowest_exact_start.get());
         let query = PollQuery::new(
             if is_at_exact_start { From::First } else { from },
-            choose_one_of(rng, &[1, 7, 10_000]),
-            choose_one_of(rng, &[1, 1 << 20]),
+            rng.pick(&[1, 7, 10_000]),
+            rng.pick(&[1, 1 << 20]),
         );
         let records = match self.client.poll(PARTITION_ID, query).await {
             Ok(records) => records,
@@ -455,13 +424,9 @@ impl<'a> Node<'a> {
         // The engine replaces its local copy of the bucket's manifest without syncing the
         // directory. Sync it here, so that a power cut cannot bring back a damaged copy after it
         // was checked as repaired.
-        world
-            .sim
-            .disk()
-            .sync_dir(self.expected.dir().as_ref())
-            .await
-            .map_err(|error| error.to_string())?;
-        world.log_event("settled");
+        let dir = self.expected.dir();
+        world.sim.disk().sync_dir(dir.as_ref()).await.map_err(|error| error.to_string())?;
+        world.log_with_disk_trace("settled");
         // A trim that a crash interrupted has by now either taken effect or been discarded.
         let Bounds { start, visible_start, .. } = self.verified_bounds().await?;
         self.expected.lowest_allowed_start.set(start);

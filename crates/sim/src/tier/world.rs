@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,23 +19,19 @@ use corelog_storage::{Snapshot, TierConfig, TierError, claim_published_manifest,
 use super::CheckResult;
 use super::damage::InjectedDamage;
 use super::expected_state::ExpectedNodeState;
-use super::journal::backlog_after;
-use crate::history::History;
-use crate::journal_tier_setup::BacklogState;
-use crate::params::choose_one_of;
+use crate::journal_tier_setup::{BacklogState, segment_offset_in};
+use crate::simulation::{RunSettings, Simulation};
 use crate::{CoverageCounts, Probe, Scenario};
 
 pub(super) const INCARNATION: u64 = 7;
 
 pub(super) struct World {
-    pub(super) sim: Sim,
+    simulation: Rc<Simulation>,
     pub(super) store: SimStore,
     pub(super) tier_config: TierConfig,
     pub(super) is_journaled: bool,
     pub(super) has_exact_trims: bool,
     pub(super) backlog: Cell<BacklogState>,
-    pub(super) history: Rc<RefCell<History>>,
-    pub(super) probes: RefCell<CoverageCounts>,
     /// A restore has begun, so the current owner may already be fenced.
     pub(super) is_restoring: Cell<bool>,
     pub(super) has_store_faults: Cell<bool>,
@@ -99,28 +96,34 @@ fn check_bucket_invariants(
     Ok(())
 }
 
+impl Deref for World {
+    type Target = Simulation;
+
+    fn deref(&self) -> &Simulation {
+        &self.simulation
+    }
+}
+
 impl World {
-    pub(super) fn new(rng: &mut Rng, events: usize) -> Self {
+    pub(super) fn new(settings: RunSettings, rng: &mut Rng) -> Self {
         let mut tier = TierConfig::default();
-        tier.local_bytes = choose_one_of(rng, &[0, 0, 200_000, 600_000, 1 << 30]);
-        tier.seal_after = Some(Duration::from_millis(choose_one_of(rng, &[50, 800])));
-        tier.cache_bytes = choose_one_of(rng, &[100_000, 16 << 20]);
-        tier.delete_after = Duration::from_millis(choose_one_of(rng, &[0, 1_000]));
-        tier.part_bytes = choose_one_of(rng, &[16 << 10, 8 << 20]);
+        tier.local_bytes = rng.pick(&[0, 0, 200_000, 600_000, 1 << 30]);
+        tier.seal_after = Some(Duration::from_millis(rng.pick(&[50, 800])));
+        tier.cache_bytes = rng.pick(&[100_000, 16 << 20]);
+        tier.delete_after = Duration::from_millis(rng.pick(&[0, 1_000]));
+        tier.part_bytes = rng.pick(&[16 << 10, 8 << 20]);
         let seed = rng.next_u64();
-        let sim = Sim::new(seed);
-        let store = SimStore::new(sim.platform(), rng.next_u64());
+        let simulation = Rc::new(Simulation::new(settings, seed));
+        let store = SimStore::new(simulation.sim.platform(), rng.next_u64());
         let violation = Rc::<RefCell<_>>::default();
         let damage = Rc::<RefCell<InjectedDamage>>::default();
         let published = Rc::<RefCell<PublishedManifest>>::default();
         let watched = (Rc::clone(&damage), Rc::clone(&published), Rc::clone(&violation));
-        let history = Rc::new(RefCell::new(History::new(events)));
-        let noted = Rc::clone(&history);
-        let clock = sim.clock().clone();
+        // The simulated tasks own the store, so a strong reference would be a cycle.
+        let log = Rc::downgrade(&simulation);
         let mut keys = BTreeSet::new();
         store.watch(move |objects| {
-            let note =
-                |event: &str| noted.borrow_mut().record(clock.elapsed().as_micros() as u64, event);
+            let note = |event: &str| log.upgrade().into_iter().for_each(|it| it.log_event(event));
             let earlier = std::mem::replace(&mut keys, objects.keys().cloned().collect());
             keys.difference(&earlier).for_each(|key| note(&format!("    object {key} is new")));
             earlier.difference(&keys).for_each(|key| note(&format!("    object {key} is gone")));
@@ -149,12 +152,10 @@ impl World {
             is_journaled: rng.chance(1, 2),
             has_exact_trims: seed.is_multiple_of(2),
             backlog: Cell::default(),
-            history,
-            probes: RefCell::new(CoverageCounts::new(Scenario::Tier)),
             is_restoring: Cell::new(false),
             expected_bucket_owner_state: RefCell::new(Rc::new(ExpectedNodeState::for_first_node())),
             restore_attempts: Cell::new(0),
-            sim,
+            simulation,
             store,
             tier_config: tier,
             violation,
@@ -164,18 +165,13 @@ impl World {
         }
     }
 
-    pub(super) fn record_coverage(&self, probe: Probe) {
-        self.probes.borrow_mut().record_reached(probe);
-    }
-
-    pub(super) fn log_event(&self, event: &str) {
-        let mut history = self.history.borrow_mut();
-        let trace = self.sim.disk().trace();
+    /// Checks and records the disk operations since the last call, then `event`.
+    pub(super) fn log_with_disk_trace(&self, event: &str) {
         let node_state = self.expected_bucket_owner_state();
-        let now_us = self.sim.clock().elapsed().as_micros() as u64;
-        history.hash_disk_events(&trace);
-        for event in &trace {
-            self.backlog.update(|backlog| backlog_after(backlog, &node_state, event));
+        let journal = node_state.journal_path();
+        for event in &self.take_disk_trace() {
+            let segment = segment_offset_in(&node_state.dir(), &event.path);
+            self.backlog.update(|it| it.after_disk_event(event, &journal, segment.is_some()));
             if event.op == IoOp::Rename && event.path.ends_with("repair.tmp") {
                 self.record_coverage(Probe::FileRepaired);
             }
@@ -189,16 +185,14 @@ impl World {
             }
             if matches!(event.op, IoOp::Rename | IoOp::Remove) {
                 let Event { op, path, errno, .. } = event;
-                history.record(now_us, &format!("    {op:?} {}, errno {errno:?}", path.display()));
+                self.log_event(&format!("    {op:?} {}, errno {errno:?}", path.display()));
             }
-            let is_eviction = event.op == IoOp::Remove
-                && node_state.segment_offset_from_path(&event.path)
-                    >= Some(node_state.highest_allowed_start.get());
+            let is_eviction =
+                event.op == IoOp::Remove && segment >= Some(node_state.highest_allowed_start.get());
             (is_eviction && self.backlog.get() == BacklogState::Draining)
                 .then(|| self.record_coverage(Probe::EvictedInDrain));
         }
-        self.sim.disk().clear_trace();
-        history.record(now_us, event);
+        self.log_event(event);
     }
 
     pub(super) fn check_no_violation(&self) -> CheckResult {
@@ -213,10 +207,10 @@ impl World {
     /// Injects a fault into `percent` per cent of the store's requests.
     pub(super) fn set_store_faults(&self, percent: u64, mut rng: Rng) {
         self.has_store_faults.set(percent > 0);
-        self.log_event(&format!("{percent}% of the requests fail"));
+        self.log_with_disk_trace(&format!("{percent}% of the requests fail"));
         let mut flipped = HashSet::new();
         self.store.set_rule(move |op, key| {
-            let delay = Duration::from_millis(choose_one_of(&mut rng, &[1, 300, 3_000, 20_000]));
+            let delay = Duration::from_millis(rng.pick(&[1, 300, 3_000, 20_000]));
             let special = match op {
                 StoreOp::PutIf => StoreFault::Conflict,
                 // Flip a bit in only one read per object. After a second bad read the engine would
@@ -226,7 +220,7 @@ impl World {
             };
             let faults =
                 [StoreFault::Fail(delay), StoreFault::LoseReply, StoreFault::Late(delay), special];
-            let fault = rng.chance(percent, 100).then(|| choose_one_of(&mut rng, &faults));
+            let fault = rng.chance(percent, 100).then(|| rng.pick(&faults));
             flipped.extend((fault == Some(StoreFault::Flip)).then(|| key.to_owned()));
             fault
         });
@@ -252,14 +246,10 @@ impl World {
     /// Crashes the process, and checks that every message that is no longer on the local disk was
     /// published or trimmed.
     pub(super) fn crash(&self, is_power_cut: bool, seed: u64) -> CheckResult {
-        self.log_event(if is_power_cut { "power cut" } else { "kill" });
+        self.log_with_disk_trace(if is_power_cut { "power cut" } else { "kill" });
         let disk = self.sim.disk();
         let ledger = self.expected_bucket_owner_state();
-        if is_power_cut {
-            disk.power_cut(seed)
-        } else {
-            disk.process_kill(seed)
-        }
+        self.end_process(is_power_cut, seed);
         disk.lift_all();
         self.backlog.take();
         self.is_restoring.get().then(|| self.record_coverage(Probe::CrashInRestore));
@@ -315,7 +305,7 @@ impl World {
         };
         let start = manifest.start;
         let end = manifest.end();
-        self.log_event(&format!("restored {start}..{end}"));
+        self.log_with_disk_trace(&format!("restored {start}..{end}"));
         if start > former.highest_allowed_start.get() {
             return Err(format!("the restored log begins at {start}"));
         }

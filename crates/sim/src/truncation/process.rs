@@ -2,40 +2,27 @@
 
 use std::error::Error;
 use std::ops::Range;
-use std::path::Path;
-use std::time::Duration;
 
-use corelog_format::{BatchBuilder, Message, segment_file_name};
-use corelog_io::sim::{Fault, FaultId, Rng, errno};
-use corelog_io::{Clock, IoOp, Platform, Spawn};
-use corelog_shard::{
-    AppendCall, Client, ClientLimits, CopyOut, PartitionId, Shard, ShardLimits, Shards,
-};
-use corelog_storage::{
-    Ack, ConsumerKey, From, Location, NewEnd, PollQuery, Position, SharedLimits,
-};
+use corelog_format::{BatchBuilder, Message};
+use corelog_io::IoOp;
+use corelog_io::sim::Rng;
+use corelog_shard::{AppendCall, Client, Shards};
+use corelog_storage::{Ack, ConsumerKey, From, NewEnd, PollQuery, Position, SharedLimits};
 
 use super::oracle::Change;
 use super::{CheckResult, World};
 use crate::Probe;
-use crate::journal_tier_setup::{load_journal_for_replay, replace_journal};
-use crate::params::choose_one_of;
+use crate::journal_tier_setup::{PARTITION_ID as ID, start_shard};
+use crate::single_partition::{INCARNATION, RECOVERY_ATTEMPTS_MAX, check_undamaged};
 
-const ID: PartitionId = PartitionId::new(0, 0, 0);
-const INCARNATION: u64 = 1;
 const CONSUMER: ConsumerKey = ConsumerKey::group(1);
-const PARTITION_DIR: &str = "/log";
-const JOURNAL_PATH: &str = "/journal";
-
-/// Each injected error occurs once, so recovery must succeed within this many attempts.
-const RECOVERY_ATTEMPTS_MAX: usize = 20;
 
 /// There are few batch sizes, so that a batch that was truncated often fits after a new one.
 const MESSAGE_COUNTS_AND_PAYLOAD_LENS: &[(usize, usize)] =
     &[(1, 100), (1, 100), (4, 100), (4, 100), (3, 3_000), (3, 3_000), (3, 190_000)];
 
 /// The disk operations of a truncation or a recovery, as kind, path substring and typical count.
-const FAULTABLE_OPS_PATHS_AND_COUNTS: &[(IoOp, &str, u64)] = &[
+const FAULT_POINTS: &[(IoOp, &str, u64)] = &[
     (IoOp::Write, "manifest", 5),
     (IoOp::Write, "manifest", 10),
     (IoOp::Write, ".log", 4),
@@ -65,51 +52,26 @@ pub(super) struct SimulatedProcess<'a> {
     rng: Rng,
     shards: Shards,
     client: Client,
-    injected_errors: Vec<FaultId>,
-    injected_crash: Option<FaultId>,
     /// The first offset of each batch that this process has sent.
     batch_starts: Vec<u64>,
 }
 
 impl<'a> SimulatedProcess<'a> {
     pub(super) fn start(world: &'a World, rng: Rng) -> Self {
-        let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
-        let platform = world.sim.platform();
-        for endpoint in endpoints {
-            let shard = Shard::new(endpoint, platform.clone(), CopyOut, SharedLimits::default());
-            platform.spawn().spawn(shard.run());
-        }
-        SimulatedProcess {
-            world,
-            rng,
-            client: shards.client(&ClientLimits::default()),
-            shards,
-            injected_errors: Vec::new(),
-            injected_crash: None,
-            batch_starts: Vec::new(),
-        }
-    }
-
-    pub(super) fn has_injected_crash_fired(&self) -> bool {
-        self.injected_crash.is_some_and(|halt| self.world.sim.disk().hits(halt) > 0)
+        let (shards, client) = start_shard(&world.sim, SharedLimits::default(), |_| {});
+        SimulatedProcess { world, rng, shards, client, batch_starts: Vec::new() }
     }
 
     pub(super) async fn run(&mut self, exists: bool, has_faults: bool) -> CheckResult {
-        let World { sim, journal_file_exists, is_journaled, .. } = self.world;
-        if *is_journaled {
-            let loaded =
-                load_journal_for_replay(JOURNAL_PATH.into(), journal_file_exists, &self.shards);
-            loaded.await.map_err(|error| error.to_string())?;
-        }
+        let world = self.world;
+        world.load_journal(&self.shards).await?;
         if exists && has_faults && self.rng.chance(1, 4) {
-            self.inject_fault()?;
+            world.inject_fault(FAULT_POINTS, &mut self.rng);
         }
         self.recover().await?;
         // Otherwise the earlier process's journal stays, and the next process replays it again.
-        if *is_journaled && self.rng.chance(5, 6) {
-            let replaced =
-                replace_journal(sim, JOURNAL_PATH.into(), journal_file_exists, &self.shards);
-            self.explain(replaced.await)?;
+        if world.is_journaled && self.rng.chance(5, 6) {
+            self.explain(world.replace_journal(&self.shards).await)?;
         }
         for _ in 0..self.rng.between(1, 5) {
             let result = match self.rng.below(10) {
@@ -117,7 +79,7 @@ impl<'a> SimulatedProcess<'a> {
                 1 => self.back_up().await,
                 2 => {
                     // Long enough for the mark to be stored, and for the journal to be used again.
-                    sim.clock().sleep(Duration::from_millis(1_100)).await;
+                    world.sleep_us(1_100_000).await;
                     Ok(())
                 }
                 _ => self.run_pipeline(has_faults).await?,
@@ -133,30 +95,14 @@ impl<'a> SimulatedProcess<'a> {
 
     /// Accepts an error only if an injected one can have caused it.
     fn explain<T>(&self, result: RequestResult<T>) -> CheckResult<Option<T>> {
-        let has_cause = self.injected_errors.iter().any(|it| self.world.sim.disk().hits(*it) > 0);
+        let has_cause = self.world.has_injected_error_fired();
         match result {
             Ok(value) => Ok(Some(value)),
-            Err(error) if has_cause => self.world.log_event(&error.to_string()).map(|()| None),
+            Err(error) if has_cause => {
+                self.world.log_with_disk_trace(&error.to_string()).map(|()| None)
+            }
             Err(error) => Err(format!("an error that no fault explains: {error}")),
         }
-    }
-
-    /// Injects a crash or an error into one of the next disk operations.
-    fn inject_fault(&mut self) -> CheckResult {
-        let (op, path, count) = choose_one_of(&mut self.rng, FAULTABLE_OPS_PATHS_AND_COUNTS);
-        let is_crash = self.injected_crash.is_none() && self.rng.chance(3, 5);
-        let fault = match is_crash {
-            true => Fault::halt(),
-            false => Fault::fail(choose_one_of(&mut self.rng, &[errno::EIO, errno::ENOSPC])),
-        };
-        let fault = fault.of(op).on(path).from_nth(self.rng.between(1, count));
-        self.world.log_event(&format!("{fault:?}"))?;
-        let id = self.world.sim.disk().inject(fault);
-        match is_crash {
-            true => self.injected_crash = Some(id),
-            false => self.injected_errors.push(id),
-        }
-        Ok(())
     }
 
     /// Sends appends, a change and perhaps another append, and only then takes their responses.
@@ -165,9 +111,9 @@ impl<'a> SimulatedProcess<'a> {
         let earlier = self.send_appends(5)?;
         let change = self.choose_change();
         if has_faults && self.rng.chance(1, 2) {
-            self.inject_fault()?;
+            world.inject_fault(FAULT_POINTS, &mut self.rng);
         }
-        world.log_event(&format!("{change:?}"))?;
+        world.log_with_disk_trace(&format!("{change:?}"))?;
         world.oracle.borrow_mut().record_change(change);
         let (result, changed, later) = match change {
             Change::Trim(offset) => {
@@ -185,7 +131,7 @@ impl<'a> SimulatedProcess<'a> {
                 (self.take_responses(earlier).await, call.await.map(drop), later)
             }
         };
-        world.log_event(&format!("{change:?} -> {changed:?}"))?;
+        world.log_with_disk_trace(&format!("{change:?} -> {changed:?}"))?;
         match changed {
             Ok(()) => world.oracle.borrow_mut().record_change_acknowledged(),
             Err(_) => world.record_coverage(Probe::ExactTruncationFailed),
@@ -218,14 +164,16 @@ impl<'a> SimulatedProcess<'a> {
     fn send_appends(&mut self, count_max: u64) -> CheckResult<Vec<AppendInFlight>> {
         let mut sent = Vec::new();
         for _ in 0..self.rng.between(0, count_max) {
-            let (count, len) = choose_one_of(&mut self.rng, MESSAGE_COUNTS_AND_PAYLOAD_LENS);
-            let ack = choose_one_of(&mut self.rng, &[Ack::Written, Ack::Durable, Ack::Durable]);
+            let (count, len) = self.rng.pick(MESSAGE_COUNTS_AND_PAYLOAD_LENS);
+            let ack = self.rng.pick(&[Ack::Written, Ack::Durable, Ack::Durable]);
             let ids = Vec::from_iter((0..count).map(|_| u128::from(self.rng.next_u64() >> 24) + 1));
             let payload = vec![ids[0] as u8 | 1; len];
             let messages = ids.iter().map(|id| Message::new(&payload).id(*id).origin_timestamp(1));
             let batch = BatchBuilder::build(messages).expect("far below the limits of a batch");
             let offset = self.world.oracle.borrow().log.end();
-            self.world.log_event(&format!("append {ids:?} of {len} bytes at {offset}, {ack:?}"))?;
+            self.world.log_with_disk_trace(&format!(
+                "append {ids:?} of {len} bytes at {offset}, {ack:?}"
+            ))?;
             self.world.oracle.borrow_mut().log.ids.extend(&ids);
             self.batch_starts.push(offset);
             let position = Position { incarnation: INCARNATION, offset };
@@ -254,7 +202,7 @@ impl<'a> SimulatedProcess<'a> {
         let Some(offset) = self.world.oracle.borrow().log.durable.checked_sub(1) else {
             return Ok(());
         };
-        self.world.log_event(&format!("commit {offset}"))?;
+        self.world.log_with_disk_trace(&format!("commit {offset}"))?;
         self.world.oracle.borrow_mut().record_commit(offset);
         self.client.store_offset(ID, CONSUMER, offset, Ack::Durable).await?;
         self.world.oracle.borrow_mut().record_commit_acknowledged(offset);
@@ -264,11 +212,9 @@ impl<'a> SimulatedProcess<'a> {
     /// Hard-links the sealed segments, as a backup does.
     async fn back_up(&self) -> RequestResult {
         let snapshot = self.client.snapshot(ID).await?;
-        self.world.log_event(&format!("link {:?}", snapshot.sealed()))?;
+        self.world.log_with_disk_trace(&format!("link {:?}", snapshot.sealed()))?;
         for segment in snapshot.sealed() {
-            let path = Path::new(PARTITION_DIR).join(segment_file_name(*segment));
-            self.world.sim.disk().hard_link(&path)?;
-            self.world.linked_segments.borrow_mut().insert(path);
+            self.world.link_into_backup(*segment)?;
         }
         Ok(())
     }
@@ -288,23 +234,11 @@ impl<'a> SimulatedProcess<'a> {
         for _ in 0..RECOVERY_ATTEMPTS_MAX {
             let opened = match self.shards.reopen(ID).await {
                 Ok(report) => Ok(report),
-                Err(_) => {
-                    // The partition may already be closed or failed.
-                    let _ = self.shards.close(ID).await;
-                    let location = Location {
-                        root: "/".into(),
-                        dir: PARTITION_DIR.into(),
-                        partition_id: 0,
-                        incarnation: INCARNATION,
-                    };
-                    self.shards.open(ID, location, world.config.clone()).await
-                }
+                Err(_) => world.close_and_open(&self.shards).await,
             };
-            world.log_event(&format!("opened: {opened:?}"))?;
+            world.log_with_disk_trace(&format!("opened: {opened:?}"))?;
             let Some(report) = self.explain(opened.map_err(Into::into))? else { continue };
-            if !report.damage.is_empty() || report.altered.is_some() {
-                return Err(format!("recovery reports damage: {report:?}"));
-            }
+            check_undamaged(&report)?;
             let found = match report.read_only {
                 true => Err("the log is read-only".into()),
                 false => self.read_log().await,
