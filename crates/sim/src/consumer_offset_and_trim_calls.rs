@@ -5,7 +5,8 @@ use corelog_shard::{ControlError, TopicSettings, Unavailable};
 use corelog_storage::{Ack, ConsumerKey, OffsetError, Policy, Retention, TrimError, Trimmed};
 
 use crate::handle::{
-    AdminOperationError, IoCause, PartitionHandle, classify_control_error, open_failure_cause,
+    AdminOperationError, IoCause, PartitionHandle, classify_control_error, classify_trim_error,
+    open_failure_cause,
 };
 
 /// The result of reading, storing or deleting a consumer offset.
@@ -78,12 +79,6 @@ impl PartitionHandle {
         }
     }
 
-    /// Trims the start of the log. Returns `None` for a partition on a shard.
-    pub(crate) async fn trim(&self, up_to: u64) -> Option<Result<Trimmed, AdminOperationError>> {
-        let PartitionHandle::Shardless(log) = self else { return None };
-        Some(log.trim(up_to).await.map_err(|error| classify_trim_error(&error)))
-    }
-
     /// Deletes exactly the messages below `offset`. Returns `None` if that is beyond the end.
     pub(crate) async fn delete_before(
         &self,
@@ -101,7 +96,6 @@ impl PartitionHandle {
         match result {
             Ok(trimmed) => Ok(Some(trimmed)),
             Err(ControlError::Trim(TrimError::BeyondEnd { .. })) => Ok(None),
-            Err(ControlError::Trim(error)) => Err(classify_trim_error(&error)),
             Err(other) => Err(classify_control_error(&other)),
         }
     }
@@ -111,20 +105,14 @@ impl PartitionHandle {
     pub(crate) async fn delete_segments(&self, count: u32) -> Result<Trimmed, AdminOperationError> {
         let result = match self {
             PartitionHandle::Shardless(log) => {
-                return log
-                    .delete_segments(count)
-                    .await
-                    .map_err(|error| classify_trim_error(&error));
+                log.delete_segments(count).await.map_err(ControlError::Trim)
             }
             PartitionHandle::Client(client, id) => client.delete_segments(*id, count).await,
             PartitionHandle::ShardContext(context, id) => {
                 context.client().delete_segments(*id, count).await
             }
         };
-        result.map_err(|error| match &error {
-            ControlError::Trim(error) => classify_trim_error(error),
-            other => classify_control_error(other),
-        })
+        result.map_err(|error| classify_control_error(&error))
     }
 
     /// Runs one retention pass on a partition that the simulator calls directly. Returns `None` for
@@ -150,18 +138,15 @@ impl PartitionHandle {
     /// Sends the partition its topic's retention rule and consumer groups. Returns false if the
     /// caller must retry.
     pub(crate) fn try_send_topic_settings(&self, settings: &TopicSettings) -> bool {
-        match self {
+        let (client, id) = match self {
             PartitionHandle::Shardless(log) => {
                 log.keep_groups(&settings.groups, settings.next_group);
-                true
+                return true;
             }
-            PartitionHandle::Client(client, id) => {
-                client.shards().set_topic_settings(*id, settings.clone()).is_ok()
-            }
-            PartitionHandle::ShardContext(context, id) => {
-                context.client().shards().set_topic_settings(*id, settings.clone()).is_ok()
-            }
-        }
+            PartitionHandle::Client(client, id) => (client, id),
+            PartitionHandle::ShardContext(context, id) => (context.client(), id),
+        };
+        client.shards().set_topic_settings(*id, settings.clone()).is_ok()
     }
 
     /// Sends a request and waits for the response, so that all earlier notifications have been
@@ -173,18 +158,6 @@ impl PartitionHandle {
             PartitionHandle::ShardContext(context, id) => context.client().watermarks(*id).await,
         };
         !matches!(response, Err(corelog_shard::PollError::Busy))
-    }
-}
-
-fn classify_trim_error(error: &TrimError) -> AdminOperationError {
-    match error {
-        TrimError::Manifest(error) => AdminOperationError::Io(error.into()),
-        TrimError::Remove { start, error } => {
-            AdminOperationError::RemovalFailed(*start, error.into())
-        }
-        TrimError::Poisoned(fault) => AdminOperationError::Poisoned((&fault.error).into()),
-        TrimError::Closed => AdminOperationError::Refused,
-        other => AdminOperationError::Bug(other.to_string()),
     }
 }
 

@@ -144,6 +144,16 @@ impl Engine {
         Ok(())
     }
 
+    /// Opens a partition, retrying until that succeeds or the run fails.
+    pub(crate) async fn open_until_success(&self, world: &World, partition: usize) {
+        while !world.has_failed()
+            && let Err(error) = self.open_partition(world, partition).await
+        {
+            check_failure_has_injected_cause(world, partition, "open", &error);
+            world.sleep_us(5_000).await;
+        }
+    }
+
     async fn try_open_partition(
         &self,
         world: &World,
@@ -201,20 +211,12 @@ impl Engine {
                 *part.handle.borrow_mut() = Some(handle);
                 return Err(AdminOperationError::Refused);
             }
-            _ => loop {
-                match self
-                    .shards
-                    .reopen(partition_id(partition))
-                    .await
-                    .map_err(|error| classify_control_error(&error))
-                {
-                    Err(AdminOperationError::Busy) => world.sleep_us(500).await,
-                    result => {
-                        world.record_coverage(Probe::ReopenedOnShard);
-                        break result.map(|report| (handle, report));
-                    }
-                }
-            },
+            _ => {
+                let reopen = || self.shards.reopen(partition_id(partition));
+                let reopened = world.retry_while_busy(reopen).await;
+                world.record_coverage(Probe::ReopenedOnShard);
+                reopened.map(|report| (handle, report))
+            }
         };
         let (handle, report) = reopened.inspect_err(|error| {
             world.log_event(&format!("p{partition} reopen: {error:?}"));
@@ -237,13 +239,7 @@ impl Engine {
     ) {
         world.log_event(&format!("p{partition} open: {}", summarize_report(report)));
         record_recovery_coverage(world, report);
-        let marks = loop {
-            // A request through a client may fail with `Busy`.
-            match handle.watermarks().await {
-                Some(marks) => break marks,
-                None => world.sleep_us(500).await,
-            }
-        };
+        let marks = handle.wait_for_watermarks(world).await;
         world.log_event(&format!("p{partition} stands at {marks:?}"));
         file_damage::report_bad_writes_to_oracles(world);
         check_reported_damage(world, partition, report);
@@ -257,14 +253,14 @@ impl Engine {
             oracle.allow_unsynced_batch_loss_in(first..marks.appended());
         }
         // An earlier attempt to open may have replaced the manifest without reporting that.
-        if world.injected_faults.borrow().may_lose_manifests {
+        if world.faults().may_lose_manifests {
             part.oracle.borrow_mut().allow_loss_of_exact_start();
         }
         part.oracle.borrow_mut().lower_exact_starts_to_end(marks.appended(), !report.read_only);
         // The consumer offsets file has two slots. Recovery treats one that it cannot read as
         // damaged, so after an injected read error it may recover other offsets than were last
         // stored.
-        let had_read_errors = world.injected_faults.borrow().has_errors_for_op(IoOp::Read);
+        let had_read_errors = world.faults().has_errors_for_op(IoOp::Read);
         let checked = part.oracle.borrow_mut().record_open(
             marks,
             open_mode(world, partition, report, marks.appended()),
@@ -277,16 +273,9 @@ impl Engine {
         if !part.has_retention_rule.get() {
             part.oracle.borrow_mut().reset_slowest_consumer_bound();
         }
-        match checked {
-            Ok(losses) => {
-                if losses.lost_batches > 0 {
-                    world.record_coverage(Probe::AcknowledgedBatchLost);
-                }
-                if losses.lowered_consumer_offsets > 0 {
-                    world.record_coverage(Probe::OffsetLowered);
-                }
-            }
-            Err(violation) => world.fail(format!("partition {partition}: {violation}")),
+        if let Some(losses) = world.check(partition, checked) {
+            world.record_coverage_if(losses.lost_batches > 0, Probe::AcknowledgedBatchLost);
+            world.record_coverage_if(losses.lowered_consumer_offsets > 0, Probe::OffsetLowered);
         }
         part.poisoned.set(false);
         part.saw_storage_full.set(false);
@@ -304,16 +293,10 @@ impl Engine {
         }
     }
 
-    /// Closes a partition. If that succeeds, all earlier appends are durable.
-    pub(crate) async fn close_partition(
-        &self,
-        world: &World,
-        partition: usize,
-    ) -> Result<(), AdminOperationError> {
+    /// Closes a partition, if it is open. If that succeeds, all earlier appends are durable.
+    pub(crate) async fn close_partition(&self, world: &World, partition: usize) {
         let part = &world.partitions[partition];
-        let Some(handle) = part.handle.borrow_mut().take() else {
-            return Err(AdminOperationError::Refused);
-        };
+        let Some(handle) = part.handle.take() else { return };
         part.close_attempts.set(part.close_attempts.get() + 1);
         // Count the calls before the first attempt. Appends submitted during a retry may or may not
         // precede the close.
@@ -322,26 +305,16 @@ impl Engine {
             PartitionHandle::Shardless(log) => {
                 log.close().await.map_err(|error| classify_close_error(&error))
             }
-            PartitionHandle::Client(..) | PartitionHandle::ShardContext(..) => loop {
-                match self
-                    .shards
-                    .close(partition_id(partition))
-                    .await
-                    .map_err(|error| classify_control_error(&error))
-                {
-                    Err(AdminOperationError::Busy) => world.sleep_us(500).await,
-                    result => break result,
-                }
-            },
+            _ => world.retry_while_busy(|| self.shards.close(partition_id(partition))).await,
         };
         world.log_event(&format!("p{partition} close after {calls} calls: {result:?}"));
         if !matches!(result, Err(AdminOperationError::Refused)) {
             part.oracle.borrow_mut().record_end_of_close();
         }
-        if result.is_ok() {
-            part.oracle.borrow_mut().record_close(calls);
+        match result {
+            Ok(()) => part.oracle.borrow_mut().record_close(calls),
+            Err(error) => _ = check_failure_has_injected_cause(world, partition, "close", &error),
         }
-        result
     }
 
     /// Shuts the shards down cleanly, which closes their remaining partitions.
@@ -365,7 +338,7 @@ fn open_mode(world: &World, partition: usize, report: &OpenReport, end: u64) -> 
         return OpenMode::Writable;
     }
     let has = |kind: fn(&OpenDamage) -> bool| report.damage.iter().any(kind);
-    let met_read_error = world.injected_faults.borrow().has_errors_for_op(IoOp::Read)
+    let met_read_error = world.faults().has_errors_for_op(IoOp::Read)
         && (has(|it| matches!(it, OpenDamage::Unreadable { .. }))
             || has(|it| *it == OpenDamage::Manifest)
                 && has(|it| matches!(it, OpenDamage::Corrupt { .. })));
@@ -386,7 +359,7 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
         oracle.borrow_mut().record_return_of_trimmed_files(&files, missing);
     };
     if report.damage.first() == Some(&OpenDamage::Manifest)
-        && world.injected_faults.borrow().has_errors_for_op(IoOp::Remove)
+        && world.faults().has_errors_for_op(IoOp::Remove)
     {
         record_return_of_trimmed_files(None);
     }
@@ -394,7 +367,7 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
         match damage {
             // A read error hid the rest of the segment during this recovery. The data is not lost.
             OpenDamage::Unreadable { segment, position }
-                if world.injected_faults.borrow().has_errors_for_op(IoOp::Read) =>
+                if world.faults().has_errors_for_op(IoOp::Read) =>
             {
                 world.record_coverage(Probe::Unreadable);
                 oracle.borrow_mut().record_damage(*segment, *position..u64::MAX);
@@ -402,7 +375,7 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
             // Each of these files stores its content in two slots. If injected errors make both
             // unreadable, recovery reports the file as damaged.
             OpenDamage::Manifest | OpenDamage::ConsumerOffsets
-                if world.injected_faults.borrow().has_errors_for_op(IoOp::Read) => {}
+                if world.faults().has_errors_for_op(IoOp::Read) => {}
             // An earlier trim could not remove some of its segment files, and only the lost
             // manifest recorded that they were trimmed. Recovery takes them for part of the log,
             // and reports the removed ones as missing.
@@ -416,7 +389,7 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
             // be read. The missing segment never held a message.
             OpenDamage::MissingSegment { offset }
                 if report.damage[0] == OpenDamage::Manifest
-                    && world.injected_faults.borrow().has_errors_for_op(IoOp::Read)
+                    && world.faults().has_errors_for_op(IoOp::Read)
                     && oracle.borrow().known_end_offset() <= *offset => {}
             // A torn tail is reported as corruption if recovery could not read the bytes after it,
             // or the manifest with the durable mark. Recovery then cannot prove that truncating is
@@ -424,7 +397,7 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
             // in the quarantine.
             OpenDamage::Corrupt { segment, position, .. }
                 if (has_unreadable_bytes_after(world, report, *segment, *position)
-                    || world.injected_faults.borrow().has_errors_for_op(IoOp::Read)
+                    || world.faults().has_errors_for_op(IoOp::Read)
                         && report.damage[0] == OpenDamage::Manifest)
                     && (oracle.borrow().may_be_torn(*segment, *position)
                         || oracle.borrow().batch_at(*segment, *position).is_some_and(|torn| {
@@ -473,14 +446,13 @@ fn has_unreadable_bytes_after(
         }
         _ => false,
     };
-    world.injected_faults.borrow().has_errors_for_op(IoOp::Read)
-        && report.damage.iter().any(is_after)
+    world.faults().has_errors_for_op(IoOp::Read) && report.damage.iter().any(is_after)
 }
 
 /// Updates the oracle with the incarnation, and with the damage that the coming recovery may find.
 fn prepare_oracle_for_open(world: &World, partition: usize) {
     file_damage::report_disk_state_to_oracles(world);
-    let mut oracle = world.partitions[partition].oracle.borrow_mut();
+    let mut oracle = world.oracle_mut(partition);
     oracle.set_incarnation(world.partitions[partition].incarnation.get());
     oracle.record_recovery_start(file_damage::durable_mark(world, partition).unwrap_or_default());
 }
@@ -503,12 +475,8 @@ fn record_recovery_coverage(world: &World, report: &OpenReport) {
     );
     let is_gap = |damage: &OpenDamage| matches!(damage, OpenDamage::JournaledBatches { .. });
     world.record_coverage_if(report.damage.iter().any(is_gap), Probe::JournalGap);
-    if report.cut_bytes > 0 {
-        world.record_coverage(Probe::TornTailTruncated);
-    }
-    if !report.quarantined.is_empty() {
-        world.record_coverage(Probe::Quarantined);
-    }
+    world.record_coverage_if(report.cut_bytes > 0, Probe::TornTailTruncated);
+    world.record_coverage_if(!report.quarantined.is_empty(), Probe::Quarantined);
     if report.damage.iter().any(|damage| matches!(damage, OpenDamage::Corrupt { .. })) {
         world.record_coverage(Probe::CorruptionAtRecovery);
     }
@@ -523,7 +491,7 @@ pub(crate) fn check_failure_has_injected_cause(
 ) -> bool {
     let allowed = match error {
         AdminOperationError::Io(cause) | AdminOperationError::RemovalFailed(_, cause) => {
-            world.injected_faults.borrow().explains_error(*cause)
+            world.faults().explains_error(*cause)
                 || is_bit_flip_during_recovery(world, partition, *cause)
         }
         AdminOperationError::Poisoned(cause) => world.is_valid_poisoning_cause(partition, *cause),
@@ -549,7 +517,7 @@ pub(crate) fn check_failure_has_injected_cause(
 /// Whether recovery failed because a bit flipped between two of its reads of the same bytes.
 fn is_bit_flip_during_recovery(world: &World, partition: usize, cause: IoCause) -> bool {
     let mismatch = IoCause { op: IoOp::Read, errno: None, kind: std::io::ErrorKind::Other };
-    cause == mismatch && world.partitions[partition].oracle.borrow().expects_damage()
+    cause == mismatch && world.oracle(partition).expects_damage()
 }
 
 /// Returns the virtual time as the partitions see it, in microseconds since the epoch.

@@ -14,7 +14,7 @@ use crate::coverage_probes::Probe;
 use crate::engine::partition_dir;
 use crate::world::World;
 
-/// Returns the first offset and path of each of a partition's files of one kind.
+/// Returns the first offset and path of each of a partition's files of one kind, in order.
 pub(crate) fn files_with_first_offsets(
     world: &World,
     partition: usize,
@@ -56,11 +56,9 @@ pub(crate) fn last_written_segment(world: &World, partition: usize) -> Option<u6
 pub(crate) fn report_disk_state_to_oracles(world: &World) {
     for partition in 0..world.partitions.len() {
         let logs = files_with_first_offsets(world, partition, FileKind::Log);
-        if logs.len() > 1 {
-            world.record_coverage(Probe::SegmentRolled);
-        }
+        world.record_coverage_if(logs.len() > 1, Probe::SegmentRolled);
         let segments: BTreeSet<u64> = logs.into_iter().map(|(first, _)| first).collect();
-        world.partitions[partition].oracle.borrow_mut().set_segment_first_offsets(segments);
+        world.oracle_mut(partition).set_segment_first_offsets(segments);
     }
     report_bad_writes_to_oracles(world);
 }
@@ -155,8 +153,7 @@ fn corrupt_index(
 ) {
     let disk = world.sim.disk();
     let before = disk.contents(path).unwrap_or_default();
-    let known =
-        world.partitions[partition].oracle.borrow().batch_offsets_times_and_positions(segment);
+    let known = world.oracle(partition).batch_offsets_times_and_positions(segment);
     let how = if rng.chance(1, 2) { 4 } else { rng.below(6) };
     let after = match how {
         0 => {

@@ -16,7 +16,7 @@ use corelog_shard::{
 };
 use corelog_storage::{
     Ack, AdmittedBatch, AppendError, AppendResponder, Appended, CloseError, OpenError, Partition,
-    PollError, PollQuery, Polled, ReopenError, Watermarks,
+    PollError, PollQuery, Polled, ReopenError, TrimError, Watermarks,
 };
 
 use crate::oracle::{CorruptionReport, PollBounds, PollResponse};
@@ -125,13 +125,8 @@ impl AppendResponseSlot {
     async fn wait(self) -> Result<Appended, AppendError> {
         poll_fn(|cx| {
             let mut state = self.0.borrow_mut();
-            match state.response.take() {
-                Some(response) => Poll::Ready(response),
-                None => {
-                    state.waker = Some(cx.waker().clone());
-                    Poll::Pending
-                }
-            }
+            state.waker = state.response.is_none().then(|| cx.waker().clone());
+            state.response.take().map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
@@ -150,13 +145,7 @@ impl PartitionHandle {
     pub(crate) fn append(&self, bytes: Bytes, ack: Ack) -> BoxedFuture<AppendOutcome<Appended>> {
         match self {
             PartitionHandle::Shardless(log) => {
-                let batch = match AdmittedBatch::admit(bytes) {
-                    Ok(batch) => batch,
-                    Err(error) => {
-                        let bug = AppendOutcome::Bug(format!("a sound batch is refused: {error}"));
-                        return Box::pin(async move { bug });
-                    }
-                };
+                let batch = AdmittedBatch::admit(bytes).expect("a sound batch is admitted");
                 let slot = AppendResponseSlot::default();
                 log.append(batch, ack, slot.clone());
                 Box::pin(async move { classify_append(slot.wait().await) })
@@ -218,6 +207,16 @@ impl PartitionHandle {
         }
     }
 
+    /// Returns the log's watermarks. A request through a client is repeated while it fails with `Busy`.
+    pub(crate) async fn wait_for_watermarks(&self, world: &World) -> Watermarks {
+        loop {
+            match self.watermarks().await {
+                Some(marks) => return marks,
+                None => world.sleep_us(500).await,
+            }
+        }
+    }
+
     /// Returns the offset range that a poll must be able to read now, and the offset that it must
     /// not read beyond. With `has_faults`, the partition may be poisoned during the poll, so only
     /// batches that are already written are required.
@@ -228,7 +227,7 @@ impl PartitionHandle {
         marks: Watermarks,
         has_faults: bool,
     ) -> PollBounds {
-        let oracle = world.partitions[partition].oracle.borrow();
+        let oracle = world.oracle(partition);
         let (required_end, allowed_end) =
             match world.params.partition(partition).config.enforce_fsync {
                 true => (marks.durable(), marks.durable()),
@@ -372,6 +371,7 @@ pub(crate) fn classify_close_error(error: &CloseError) -> AdminOperationError {
 /// Classifies the error of a control request to a shard, such as an open or a close.
 pub(crate) fn classify_control_error(error: &ControlError) -> AdminOperationError {
     match error {
+        ControlError::Trim(error) => classify_trim_error(error),
         ControlError::Close(error) => classify_close_error(error),
         ControlError::Journal(error) => classify_open_error(error),
         ControlError::Unavailable(Unavailable::PartitionFailed(failure)) => match &failure.reason {
@@ -382,6 +382,18 @@ pub(crate) fn classify_control_error(error: &ControlError) -> AdminOperationErro
         ControlError::InUse(_) | ControlError::NotPoisoned(_) | ControlError::Unavailable(_) => {
             AdminOperationError::Refused
         }
+        other => AdminOperationError::Bug(other.to_string()),
+    }
+}
+
+pub(crate) fn classify_trim_error(error: &TrimError) -> AdminOperationError {
+    match error {
+        TrimError::Manifest(error) => AdminOperationError::Io(error.into()),
+        TrimError::Remove { start, error } => {
+            AdminOperationError::RemovalFailed(*start, error.into())
+        }
+        TrimError::Poisoned(fault) => AdminOperationError::Poisoned((&fault.error).into()),
+        TrimError::Closed => AdminOperationError::Refused,
         other => AdminOperationError::Bug(other.to_string()),
     }
 }

@@ -42,9 +42,10 @@ async fn check_caches_within_budget(world: &World, engine: &Engine) {
             "idle, but the caches of {cache_limit} bytes hold {cached}, reads {read}"
         ));
     }
-    if buffers.peak() + BLOCK > world.params.pool_bytes {
-        world.record_coverage(Probe::BufferPoolExhausted);
-    }
+    world.record_coverage_if(
+        buffers.peak() + BLOCK > world.params.pool_bytes,
+        Probe::BufferPoolExhausted,
+    );
 }
 
 /// Checks that retention has deleted every segment that is due, and that no file remains below the
@@ -112,12 +113,12 @@ async fn find_retention_violation(
     // After an exact trim the log may begin inside its oldest segment. If it is empty, that segment
     // is replaced too: a roll that a shortage has prevented is retried.
     let may_begin_inside = part.oracle.borrow().is_exact_start(marks.start())
-        && (marks.start() < marks.appended() || world.injected_faults.borrow().has_io_errors());
+        && (marks.start() < marks.appended() || world.faults().has_io_errors());
     let oldest = match segments.iter().rfind(|(first, _)| *first <= marks.start()) {
         Some((first, _)) if may_begin_inside => *first,
         _ => marks.start(),
     };
-    if !world.injected_faults.borrow().has_io_errors()
+    if !world.faults().has_io_errors()
         && segments.first().is_some_and(|(first, _)| *first != oldest)
     {
         return Some(format!(
@@ -129,7 +130,7 @@ async fn find_retention_violation(
     segments.retain(|(first, _)| *first >= oldest);
     // A failed segment roll may leave an empty file for the next segment. Appends that go to the
     // journal do not complete the roll, so that file is not the active segment and is ignored.
-    if world.params.uses_journals && world.injected_faults.borrow().has_errors_or_shortages() {
+    if world.params.uses_journals && world.faults().has_errors_or_shortages() {
         segments.pop_if(|(_, len)| *len == 0);
     }
     let first = part.oracle.borrow().segment_overdue_for_deletion(&segments, due_us?)?;

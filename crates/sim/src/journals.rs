@@ -17,13 +17,13 @@ use std::time::Duration;
 use corelog_format::{journal_file_name, parse_journal_file_name};
 use corelog_io::sim::{Rng, SimPlatform};
 use corelog_io::{Disk, IoError, IoOp, Platform};
-use corelog_shard::{ControlError, Shards, Unavailable};
+use corelog_shard::{Shards, Unavailable};
 use corelog_storage::{Journal, JournalConfig, JournalNotice, JournalStats, Recovered, Shared};
 
 use crate::actors::clear_faults;
 use crate::coverage_probes::Probe;
 use crate::engine::{check_failure_has_injected_cause, incarnation, partition_id};
-use crate::handle::{AdminOperationError, classify_control_error, classify_open_error};
+use crate::handle::{AdminOperationError, classify_open_error};
 use crate::journal_damage::{self, LostRecordsByJournal};
 use crate::params::{AccessPath, ProcessSetup};
 use crate::world::World;
@@ -76,22 +76,6 @@ fn journal_number_for_partition(world: &World, partition: usize, shards: usize) 
     }
 }
 
-/// Repeats a request while the shard responds with `Busy`.
-async fn retry_while_busy<T, F>(
-    world: &World,
-    call: impl Fn() -> F,
-) -> Result<T, AdminOperationError>
-where
-    F: Future<Output = Result<T, ControlError>>,
-{
-    loop {
-        match call().await.map_err(|error| classify_control_error(&error)) {
-            Err(AdminOperationError::Busy) => world.sleep_us(500).await,
-            result => return result,
-        }
-    }
-}
-
 fn io_failure(error: IoError) -> AdminOperationError {
     AdminOperationError::Io((&error).into())
 }
@@ -131,6 +115,7 @@ impl Journals {
     pub(crate) async fn load_batches_for_replay(&self, world: &World, accepts_loss: bool) {
         let Some(direct) = &self.shardless_journal else { return };
         let catalog = world.journal_state.journal_numbers_in_catalog.borrow().clone();
+        let old_shards = world.journal_state.shard_count.get();
         let mut replays = vec![Vec::new(); self.setup.shards];
         for number in &journal_numbers_on_disk(world) | &catalog {
             let Some(mut recovered) = self.read_journal_file(world, direct, number).await else {
@@ -149,11 +134,7 @@ impl Journals {
             for (partition, part) in world.partitions.iter().enumerate() {
                 let incarnation_id = incarnation(world, partition);
                 let is_affected = is_lost
-                    && journal_number_for_partition(
-                        world,
-                        partition,
-                        world.journal_state.shard_count.get(),
-                    ) == number
+                    && journal_number_for_partition(world, partition, old_shards) == number
                     && (recovered.is_absent || recovered.may_have_lost(incarnation_id));
                 let mut replay = recovered.replays.remove(&incarnation_id).unwrap_or_default();
                 if is_affected {
@@ -185,7 +166,7 @@ impl Journals {
         }
         for (shard, replays) in replays.iter().enumerate() {
             let restore = || self.shards.restore_journal(shard, replays.clone());
-            retry_while_busy(world, restore).await.expect("a running shard takes its batches");
+            world.retry_while_busy(restore).await.expect("a running shard takes its batches");
         }
     }
 
@@ -206,10 +187,9 @@ impl Journals {
                     .await
                     .map_err(|error| classify_open_error(&error)),
                 _ => {
-                    retry_while_busy(world, || {
-                        self.shards.read_journal(shard, journal_path(number))
-                    })
-                    .await
+                    world
+                        .retry_while_busy(|| self.shards.read_journal(shard, journal_path(number)))
+                        .await
                 }
             };
             match read {
@@ -257,7 +237,7 @@ impl Journals {
     async fn stats(&self, world: &World) -> Vec<JournalStats> {
         let mut all = Vec::from_iter(self.shardless_journal.as_ref().map(Journal::stats));
         for shard in 0..self.setup.shards {
-            let totals = retry_while_busy(world, || self.shards.totals(shard)).await;
+            let totals = world.retry_while_busy(|| self.shards.totals(shard)).await;
             all.extend(totals.ok().and_then(|totals| totals.journal));
         }
         all
@@ -315,7 +295,7 @@ impl Journals {
             let create = || self.shards.create_journal(number as usize, config.clone());
             match number {
                 SHARDLESS_JOURNAL_NUMBER => direct.create(&config).await.map_err(io_failure)?,
-                _ => retry_while_busy(world, create).await?,
+                _ => world.retry_while_busy(create).await?,
             }
         }
         world.journal_state.journal_numbers_in_catalog.replace(self.journal_numbers().collect());
@@ -326,12 +306,11 @@ impl Journals {
         }
         for shard in 0..self.setup.shards {
             if self.setup.is_journal_automatic {
-                retry_while_busy(world, || {
-                    self.shards.automate_journal(shard, std::sync::Arc::new(|| {}))
-                })
-                .await?;
+                world
+                    .retry_while_busy(|| self.shards.automate_journal(shard, Arc::new(|| {})))
+                    .await?;
             }
-            retry_while_busy(world, || self.shards.start_journal(shard)).await?;
+            world.retry_while_busy(|| self.shards.start_journal(shard)).await?;
         }
         Ok(())
     }

@@ -23,20 +23,12 @@ pub(crate) async fn purge(world: &World, engine: &Engine, partition: usize) {
     let next = part.incarnation.get() + 1;
     part.incarnation.set(next);
     world.log_event(&format!("p{partition} is to be emptied: life {next} begins"));
-    if let Err(error) = engine.close_partition(world, partition).await {
-        check_failure_has_injected_cause(world, partition, "close", &error);
-    }
+    engine.close_partition(world, partition).await;
     engine.journals.discard_purged_batches(world, partition, old_incarnation).await;
     if let Err(error) = move_to_trash(world, partition, old_incarnation).await {
         check_failure_has_injected_cause(world, partition, "move", &error);
     }
-    while !world.has_failed() {
-        match engine.open_partition(world, partition).await {
-            Ok(()) => break,
-            Err(error) => check_failure_has_injected_cause(world, partition, "open", &error),
-        };
-        world.sleep_us(5_000).await;
-    }
+    engine.open_until_success(world, partition).await;
     world.record_coverage(Probe::Purged);
     part.is_reopening.set(false);
     empty_trash(world).await;

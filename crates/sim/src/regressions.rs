@@ -10,7 +10,7 @@ use corelog_shard::TopicSettings;
 use corelog_storage::{Ack, Appended, LogConfig, Policy, Retention, SEGMENT_BYTES_MIN};
 
 use crate::actors::{
-    consumer_key, delete_segments, read_and_check_whole_log, record_append_outcome,
+    consumer_key, delete_segments, read_and_check_whole_log, record_append, record_append_outcome,
 };
 use crate::batches::{BatchSizes, ProducerBatch};
 use crate::consumer_offset_and_trim_calls::ConsumerOffsetOutcome;
@@ -55,10 +55,8 @@ fn append_batch(
     sizes: BatchSizes,
     rng: &mut Rng,
 ) -> (usize, AppendOutcome<Appended>) {
-    let oracle = &world.partitions[0].oracle;
-    let batch = ProducerBatch::random(oracle.borrow().next_batch_number() as u64, sizes, rng);
-    let bytes = batch.bytes.clone();
-    let batch_number = oracle.borrow_mut().record_append(batch, Ack::Durable);
+    let batch = ProducerBatch::random(world.oracle(0).next_batch_number() as u64, sizes, rng);
+    let (batch_number, bytes) = record_append(world, 0, batch, Ack::Durable);
     let append = async { world.handle(0).unwrap().append(bytes, Ack::Durable).await };
     (batch_number, world.sim.run(append))
 }
@@ -74,7 +72,7 @@ fn append_until_segment_count(world: &World, count: usize, rng: &mut Rng) {
 fn kill_process(world: &World) {
     world.sim.disk().process_kill(1);
     world.partitions[0].handle.take();
-    world.partitions[0].oracle.borrow_mut().record_crash(Crash::Kill);
+    world.oracle_mut(0).record_crash(Crash::Kill);
 }
 
 /// Panics if the oracle rejects a crash during the retention pass that ends a run.

@@ -1,10 +1,9 @@
 //! One run of a seed: a sequence of processes on one disk, each of which crashes or finishes its
 //! work.
 
-use std::any::Any;
 use std::cell::Cell;
-use std::fmt::{self, Write as _};
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::fmt;
+use std::panic::resume_unwind;
 use std::path::Path;
 use std::rc::Rc;
 use std::thread;
@@ -16,8 +15,8 @@ use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::Ack;
 
 use crate::actors::{
-    ActorSet, clear_faults, inject_recovery_faults, read_and_check_whole_log,
-    record_append_outcome, reopen, trim_exactly,
+    ActorSet, clear_faults, inject_recovery_faults, next_batch, read_and_check_whole_log,
+    record_append, record_append_outcome, reopen, trim_exactly,
 };
 use crate::batches::ProducerBatch;
 use crate::coverage_probes::{CoverageCounts, Probe};
@@ -284,7 +283,7 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
         world.sim.disk().lift(halt);
     }
     for (partition, part) in world.partitions.iter().enumerate() {
-        if part.handle.take().is_none() && world.injected_faults.borrow().may_lose_manifests {
+        if part.handle.take().is_none() && world.faults().may_lose_manifests {
             part.oracle.borrow_mut().allow_loss_of_exact_start();
         }
         part.is_reopening.set(false);
@@ -294,9 +293,8 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
         if world.is_fault_free() {
             oracle.mark_old_offsets_durable(now_us);
         }
-        if part.incarnation.get() > oracle.incarnation() {
-            world.record_coverage(Probe::CrashInPurge);
-        }
+        world
+            .record_coverage_if(part.incarnation.get() > oracle.incarnation(), Probe::CrashInPurge);
         oracle.record_crash(crash);
     }
     clear_faults(world);
@@ -323,9 +321,7 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
 
 /// Counts a coverage probe for each kind of operation that was in flight at a crash.
 fn record_crash_coverage(world: &World, opened: bool) {
-    if !opened {
-        world.record_coverage(Probe::CrashInOpen);
-    }
+    world.record_coverage_if(!opened, Probe::CrashInOpen);
     let trace = world.sim.disk().trace();
     let in_flight = |op: IoOp, file: &str| {
         let is = |event: &&Event| {
@@ -333,23 +329,25 @@ fn record_crash_coverage(world: &World, opened: bool) {
         };
         trace.iter().filter(is).count()
     };
-    let hit_if = |is: bool, probe: Probe| {
-        if is {
-            world.record_coverage(probe);
-        }
-    };
-    hit_if(in_flight(IoOp::Write, ".log") > 0, Probe::CrashInWrite);
-    hit_if(in_flight(IoOp::Write, ".log") > 1, Probe::CrashInTwoWrites);
-    hit_if(in_flight(IoOp::Sync, ".log") > 0, Probe::CrashInSync);
-    hit_if(in_flight(IoOp::Write, "manifest") > 0, Probe::CrashInManifest);
-    hit_if(in_flight(IoOp::SetLen, ".log") > 0, Probe::CrashInFileTruncation);
-    hit_if(in_flight(IoOp::Remove, ".log") > 0, Probe::CrashInRemoval);
-    hit_if(in_flight(IoOp::Write, "consumer_offsets") > 0, Probe::CrashInOffsetsWrite);
-    hit_if(in_flight(IoOp::SyncDir, "/") > 0, Probe::CrashInDirSync);
-    hit_if(in_flight(IoOp::Allocate, ".log") > 0, Probe::CrashInAllocation);
-    hit_if(in_flight(IoOp::Write, ".journal") > 0, Probe::CrashInJournalWrite);
-    hit_if(in_flight(IoOp::Sync, ".journal") > 0, Probe::CrashInJournalSync);
-    hit_if(world.journal_state.is_replacing_old_files.take(), Probe::CrashInReplacement);
+    for (op, file, count_min, probe) in [
+        (IoOp::Write, ".log", 1, Probe::CrashInWrite),
+        (IoOp::Write, ".log", 2, Probe::CrashInTwoWrites),
+        (IoOp::Sync, ".log", 1, Probe::CrashInSync),
+        (IoOp::Write, "manifest", 1, Probe::CrashInManifest),
+        (IoOp::SetLen, ".log", 1, Probe::CrashInFileTruncation),
+        (IoOp::Remove, ".log", 1, Probe::CrashInRemoval),
+        (IoOp::Write, "consumer_offsets", 1, Probe::CrashInOffsetsWrite),
+        (IoOp::SyncDir, "/", 1, Probe::CrashInDirSync),
+        (IoOp::Allocate, ".log", 1, Probe::CrashInAllocation),
+        (IoOp::Write, ".journal", 1, Probe::CrashInJournalWrite),
+        (IoOp::Sync, ".journal", 1, Probe::CrashInJournalSync),
+    ] {
+        world.record_coverage_if(in_flight(op, file) >= count_min, probe);
+    }
+    world.record_coverage_if(
+        world.journal_state.is_replacing_old_files.take(),
+        Probe::CrashInReplacement,
+    );
 }
 
 /// The body of a process: opens the partitions, runs the actors, winds down, checks everything
@@ -393,7 +391,7 @@ async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
     for partition in 0..world.partitions.len() {
         read_and_check_whole_log(world, partition, rng).await;
         if world.has_exact_trims && rng.chance(1, 4) {
-            let end = world.partitions[partition].oracle.borrow().known_end_offset();
+            let end = world.oracle(partition).known_end_offset();
             trim_exactly(world, partition, end).await;
         }
     }
@@ -530,11 +528,8 @@ async fn append_until_success(
             reopen(world, engine, partition).await;
             continue;
         };
-        let oracle = &world.partitions[partition].oracle;
-        let sizes = world.params.partition(partition).batch_sizes;
-        let batch = ProducerBatch::random(oracle.borrow().next_batch_number() as u64, sizes, rng);
-        let bytes = batch.bytes.clone();
-        let batch_number = oracle.borrow_mut().record_append(batch, Ack::Durable);
+        let batch = next_batch(world, partition, rng);
+        let (batch_number, bytes) = record_append(world, partition, batch, Ack::Durable);
         let outcome = handle.append(bytes, Ack::Durable).await;
         record_append_outcome(world, partition, batch_number, outcome.clone());
         match outcome {
@@ -549,9 +544,7 @@ async fn append_until_success(
 
 async fn close_all_partitions(world: &World, engine: &Engine) {
     for partition in 0..world.partitions.len() {
-        if let Err(error) = engine.close_partition(world, partition).await {
-            check_failure_has_injected_cause(world, partition, "close", &error);
-        }
+        engine.close_partition(world, partition).await;
     }
     engine.shut_down(world).await;
 }

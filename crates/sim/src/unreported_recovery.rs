@@ -12,7 +12,7 @@ use crate::world::World;
 
 /// Call this after each crash and each failed open.
 pub(crate) fn record_possibility(world: &World, partition: usize) {
-    if world.injected_faults.borrow().has_errors_for_op(IoOp::Read) {
+    if world.faults().has_errors_for_op(IoOp::Read) {
         world.partitions[partition].may_have_skipped_unreadable_bytes.set(true);
     }
 }
@@ -30,11 +30,10 @@ pub(crate) fn infer_effects(world: &World, partition: usize, report: &OpenReport
 /// If a replay has skipped a gap that began a segment, that leaves an empty file with a damage
 /// marker.
 fn infer_replay_gaps(world: &World, partition: usize, report: &OpenReport) {
-    let mut segments = segment_offsets_and_lengths(world, partition);
-    segments.sort_unstable();
+    let segments = segment_offsets_and_lengths(world, partition);
     for (&(start, len), &(end, _)) in segments.iter().zip(segments.iter().skip(1)) {
         if len == 0 && report.earlier_damage.contains(&start) {
-            world.partitions[partition].oracle.borrow_mut().record_replay_gap(start..end);
+            world.oracle_mut(partition).record_replay_gap(start..end);
         }
     }
 }
@@ -45,9 +44,8 @@ fn infer_torn_drains(world: &World, partition: usize) {
     let disk = world.sim.disk();
     let quarantine = partition_dir(partition).join(QUARANTINE_DIR);
     let mut sealed = files_with_first_offsets(world, partition, FileKind::Log);
-    sealed.sort_unstable();
     sealed.pop();
-    let mut oracle = world.partitions[partition].oracle.borrow_mut();
+    let mut oracle = world.oracle_mut(partition);
     for copy in disk.files().into_iter().filter(|path| path.starts_with(&quarantine)) {
         if copy.file_name().map(QuarantineEntry::classify) != Some(QuarantineEntry::Unreplayed) {
             continue;

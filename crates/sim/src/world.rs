@@ -1,7 +1,7 @@
 //! What all parts of one run share: the simulation, the parameters, the oracles, the history, and
 //! the first failure.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::future::{Future, poll_fn};
 use std::ops::Deref;
 use std::pin::pin;
@@ -9,12 +9,13 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use corelog_io::sim::{Rng, Sim, SimPlatform};
+use corelog_io::sim::{Rng, SimPlatform};
 use corelog_io::{Clock, IoOp, Platform};
+use corelog_shard::ControlError;
 use corelog_storage::Watermarks;
 
-use crate::coverage_probes::{CoverageCounts, Probe};
-use crate::handle::{IoCause, PartitionHandle};
+use crate::coverage_probes::Probe;
+use crate::handle::{AdminOperationError, IoCause, PartitionHandle, classify_control_error};
 use crate::injected_faults::InjectedFaults;
 use crate::journals::PersistentJournalState;
 use crate::oracle::{ObservedBounds, Oracle, Violation};
@@ -22,6 +23,7 @@ use crate::params::{FaultParams, Params};
 use crate::simulation::{RunSettings, Simulation};
 
 /// The simulator's state for one partition.
+#[derive(Default)]
 pub(crate) struct PartitionState {
     pub(crate) oracle: RefCell<Oracle>,
     /// `None` while the partition is not open.
@@ -93,17 +95,8 @@ impl World {
         }
         let part = |(number, part): (usize, &crate::params::PartitionParams)| PartitionState {
             oracle: RefCell::new(Oracle::new(number as u32, part.config.enforce_fsync)),
-            handle: RefCell::default(),
-            is_reopening: Cell::new(false),
-            is_opening: Cell::new(false),
-            close_attempts: Cell::new(0),
             incarnation: Cell::new(1),
-            has_retention_rule: Cell::new(false),
-            poisoned: Cell::new(false),
-            saw_storage_full: Cell::new(false),
-            may_have_skipped_unreadable_bytes: Cell::new(false),
-            read_only: Cell::new(false),
-            is_blocked_by_journal_loss: Cell::new(false),
+            ..PartitionState::default()
         };
         Rc::new(World {
             rolls_by_age_and_trims_on_seal: seed.is_multiple_of(2),
@@ -125,6 +118,36 @@ impl World {
 
     pub(crate) fn platform(&self) -> &SimPlatform {
         self.sim.platform()
+    }
+
+    pub(crate) fn oracle(&self, partition: usize) -> Ref<'_, Oracle> {
+        self.partitions[partition].oracle.borrow()
+    }
+
+    pub(crate) fn oracle_mut(&self, partition: usize) -> RefMut<'_, Oracle> {
+        self.partitions[partition].oracle.borrow_mut()
+    }
+
+    pub(crate) fn faults(&self) -> Ref<'_, InjectedFaults> {
+        self.injected_faults.borrow()
+    }
+
+    /// Fails the run and returns `None` if a check of this partition has found a violation.
+    pub(crate) fn check<T>(&self, partition: usize, checked: Result<T, Violation>) -> Option<T> {
+        checked.map_err(|violation| self.fail(format!("partition {partition}: {violation}"))).ok()
+    }
+
+    /// Repeats a request while the shard responds with `Busy`.
+    pub(crate) async fn retry_while_busy<T, F: Future<Output = Result<T, ControlError>>>(
+        &self,
+        call: impl Fn() -> F,
+    ) -> Result<T, AdminOperationError> {
+        loop {
+            match call().await.map_err(|error| classify_control_error(&error)) {
+                Err(AdminOperationError::Busy) => self.sleep_us(500).await,
+                result => return result,
+            }
+        }
     }
 
     /// Updates and returns the highest time that the clock has ever shown. Must be called before
@@ -166,17 +189,11 @@ impl World {
             self.log_event(&format!("p{partition} reports {marks:?}, requested after {known:?}"));
         }
         let latest_us = self.update_highest_clock_us();
-        let checked = self.partitions[partition]
-            .oracle
-            .borrow_mut()
-            .check_watermarks(marks, known, latest_us);
+        let checked = self.oracle_mut(partition).check_watermarks(marks, known, latest_us);
         if marks.start() > before && self.partitions[partition].has_retention_rule.get() {
             self.record_coverage(Probe::RetentionAdvancedStart);
         }
-        if let Err(violation) = &checked {
-            self.fail(format!("partition {partition}: {violation}"));
-        }
-        checked.is_ok()
+        self.check(partition, checked).is_some()
     }
 
     /// Records the violation, unless there is an earlier one, and ends the process.

@@ -10,7 +10,7 @@ use corelog_io::sim::Rng;
 use corelog_io::{Clock, Platform};
 use corelog_storage::{Ack, ConsumerKey, From, PollQuery, Watermarks};
 
-use super::reader::poll;
+use super::reader::{is_at_consumer_limit, poll};
 use crate::consumer_offset_and_trim_calls::ConsumerOffsetOutcome;
 use crate::coverage_probes::Probe;
 use crate::handle::PartitionHandle;
@@ -50,9 +50,7 @@ async fn poll_next(
     rng: &mut Rng,
 ) {
     let from = match rng.below(4) {
-        0 => From::Offset(
-            rng.below(world.partitions[partition].oracle.borrow().known_end_offset() + 2),
-        ),
+        0 => From::Offset(rng.below(world.oracle(partition).known_end_offset() + 2)),
         _ => From::Next(consumer),
     };
     let max_messages = rng.pick(&[1, 3, 1_000]);
@@ -74,10 +72,8 @@ async fn store_offset(
     let params = world.params.partition(partition);
     let Some(marks) = handle.watermarks().await else { return };
     let before = poll_bounds(world, partition, handle, marks);
-    let (next, incarnation) = {
-        let oracle = world.partitions[partition].oracle.borrow();
-        (oracle.stored_offset_if_known(consumer), oracle.incarnation())
-    };
+    let next = world.oracle(partition).stored_offset_if_known(consumer);
+    let incarnation = world.oracle(partition).incarnation();
     let (min_offset, end) = match (params.rewinds, next) {
         (true, _) | (false, Some(None)) => (0, before.allowed_end + 1),
         (false, Some(Some(stored))) => (stored, before.allowed_end + 1),
@@ -92,21 +88,18 @@ async fn store_offset(
     let ack = rng.pick(&[Ack::Appended, Ack::Durable]);
     let now_us = world.platform().clock().now_us();
     let value = OffsetValue::At(offset);
-    let (attempt, is_at_limit) = {
-        let mut oracle = world.partitions[partition].oracle.borrow_mut();
-        let is_at_limit = oracle.other_consumer_count(consumer) >= world.params.limits.consumers;
-        (oracle.record_offset_update_attempt(consumer, value, now_us), is_at_limit)
-    };
-    let attempts_before = world.partitions[partition].oracle.borrow().offset_update_attempts();
+    let is_at_limit = is_at_consumer_limit(world, partition, consumer);
+    let attempt = world.oracle_mut(partition).record_offset_update_attempt(consumer, value, now_us);
+    let attempts_before = world.oracle(partition).offset_update_attempts();
     let outcome = handle.store_offset(consumer, Some(offset), ack).await;
     world.log_event(&format!("p{partition} {consumer:?} stores {offset} for {ack:?}: {outcome:?}"));
     let after = handle.watermarks().await.map(|marks| poll_bounds(world, partition, handle, marks));
     // A fault during the store may have discarded unwritten batches.
-    let required_end = match world.injected_faults.borrow().has_io_errors() {
+    let required_end = match world.faults().has_io_errors() {
         true => poll_bounds(world, partition, handle, marks).required_end,
         false => before.required_end,
     };
-    if world.partitions[partition].oracle.borrow().incarnation() != incarnation {
+    if world.oracle(partition).incarnation() != incarnation {
         return;
     }
     match &outcome {
@@ -121,8 +114,7 @@ async fn store_offset(
         // response arrived.
         ConsumerOffsetOutcome::TooManyConsumers
             if !is_at_limit
-                && world.partitions[partition].oracle.borrow().offset_update_attempts()
-                    == attempts_before =>
+                && world.oracle(partition).offset_update_attempts() == attempts_before =>
         {
             world.fail(format!("partition {partition}: there are not too many who store"));
         }
@@ -140,14 +132,12 @@ async fn delete_offset(
     let ack = rng.pick(&[Ack::Appended, Ack::Durable]);
     let now_us = world.platform().clock().now_us();
     let (incarnation, deletion_version) = incarnation_and_group_deletion_version(world, partition);
-    let (attempt, may_have_no_offset) = {
-        let mut oracle = world.partitions[partition].oracle.borrow_mut();
-        let may_have_no_offset = oracle.may_have_no_offset(consumer);
-        (
-            oracle.record_offset_update_attempt(consumer, OffsetValue::Absent, now_us),
-            may_have_no_offset,
-        )
-    };
+    let may_have_no_offset = world.oracle(partition).may_have_no_offset(consumer);
+    let attempt = world.oracle_mut(partition).record_offset_update_attempt(
+        consumer,
+        OffsetValue::Absent,
+        now_us,
+    );
     let outcome = handle.store_offset(consumer, None, ack).await;
     world.log_event(&format!(
         "p{partition} {consumer:?} deletes what it stored for {ack:?}: {outcome:?}"
@@ -175,34 +165,25 @@ async fn check_stored_offset(
     let (incarnation, deletion_version) = incarnation_and_group_deletion_version(world, partition);
     let outcome = handle.stored_offset(consumer).await;
     world.log_event(&format!("p{partition} {consumer:?} asks what it stored: {outcome:?}"));
-    let mut oracle = world.partitions[partition].oracle.borrow_mut();
+    let mut oracle = world.oracle_mut(partition);
     if oracle.incarnation() != incarnation {
         return;
     }
-    let violation = match outcome {
-        ConsumerOffsetOutcome::Ok(outcome) => {
-            match oracle.verify_offset_and_detect_rollback(consumer, outcome, deletion_version) {
-                Ok(true) => {
-                    world.record_coverage(Probe::OffsetLost);
-                    None
-                }
-                Ok(false) => None,
-                Err(violation) => Some(violation),
-            }
+    let has_rolled_back = match outcome {
+        ConsumerOffsetOutcome::Ok(offset) => {
+            oracle.verify_offset_and_detect_rollback(consumer, offset, deletion_version)
         }
-        other => (!is_normal_outcome_or_injected_error(world, &other))
-            .then(|| format!("{other:?} without a cause")),
+        other if is_normal_outcome_or_injected_error(world, &other) => Ok(false),
+        other => Err(format!("{other:?} without a cause")),
     };
-    drop(oracle);
-    if let Some(violation) = violation {
-        world.fail(format!("partition {partition}: {violation}"));
-    }
+    let has_rolled_back = world.check(partition, has_rolled_back) == Some(true);
+    world.record_coverage_if(has_rolled_back, Probe::OffsetLost);
 }
 
 /// Returns the partition's incarnation, and a counter that changes when the deletion of a consumer
 /// group begins or ends.
 fn incarnation_and_group_deletion_version(world: &World, partition: usize) -> (u64, u64) {
-    let oracle = world.partitions[partition].oracle.borrow();
+    let oracle = world.oracle(partition);
     (oracle.incarnation(), oracle.group_deletion_version())
 }
 
@@ -213,7 +194,7 @@ fn poll_bounds(
     handle: &PartitionHandle,
     marks: Watermarks,
 ) -> PollBounds {
-    handle.poll_bounds(world, partition, marks, world.injected_faults.borrow().has_io_errors())
+    handle.poll_bounds(world, partition, marks, world.faults().has_io_errors())
 }
 
 /// Reports the result of storing or deleting an offset to the oracle.
@@ -231,9 +212,7 @@ fn record_offset_outcome(
     let is_valid = is_normal_outcome_or_injected_error(world, outcome);
     match outcome {
         ConsumerOffsetOutcome::Ok(()) => {
-            if durable {
-                world.record_coverage(Probe::OffsetStored);
-            }
+            world.record_coverage_if(durable, Probe::OffsetStored);
             oracle.record_offset_stored(consumer, attempt, durable);
         }
         ConsumerOffsetOutcome::NotDurable(_) => {
@@ -271,9 +250,7 @@ fn is_normal_outcome_or_injected_error<T>(
     match outcome {
         ConsumerOffsetOutcome::NotDurable(cause)
         | ConsumerOffsetOutcome::Unreadable(cause)
-        | ConsumerOffsetOutcome::Unopened(cause) => {
-            world.injected_faults.borrow().explains_error(*cause)
-        }
+        | ConsumerOffsetOutcome::Unopened(cause) => world.faults().explains_error(*cause),
         ConsumerOffsetOutcome::Bug(_) => false,
         _ => true,
     }

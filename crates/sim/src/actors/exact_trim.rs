@@ -12,8 +12,7 @@ use crate::world::World;
 
 /// Trims to an offset below the start, within the log, at its end or shortly after it.
 pub(super) async fn trim_to_random_offset(world: &World, partition: usize, rng: &mut Rng) {
-    let ObservedBounds { start, end } =
-        world.partitions[partition].oracle.borrow().observed_bounds();
+    let ObservedBounds { start, end } = world.oracle(partition).observed_bounds();
     let offset = match rng.below(8) {
         0 => rng.below(start + 1),
         1 => end,
@@ -44,7 +43,7 @@ pub(crate) async fn trim_exactly(world: &World, partition: usize, offset: u64) {
     };
     let checked = match result {
         Ok(Some(trimmed)) => {
-            let is_full = world.injected_faults.borrow().disk_may_be_full;
+            let is_full = world.faults().disk_may_be_full;
             world.record_coverage_if(offset > known.start, Probe::TrimmedExactly);
             world.record_coverage_if(offset > known.start && is_full, Probe::TrimmedOnFullDisk);
             world.record_coverage_if(trimmed.segments > 0, Probe::ExactTrimFreedSpace);
@@ -57,7 +56,7 @@ pub(crate) async fn trim_exactly(world: &World, partition: usize, offset: u64) {
         }
         Err(AdminOperationError::Io(cause))
             if cause.errno == Some(errno::ENOSPC)
-                && !world.injected_faults.borrow().has_errors_for_op(IoOp::Write) =>
+                && !world.faults().has_errors_for_op(IoOp::Write) =>
         {
             Err(format!("an exact trim needs disk space: {cause:?}"))
         }
@@ -67,9 +66,7 @@ pub(crate) async fn trim_exactly(world: &World, partition: usize, offset: u64) {
             record(start)
         }
     };
-    if let Err(violation) = checked {
-        world.fail(format!("partition {partition}: {violation}"));
-    }
+    world.check(partition, checked);
 }
 
 /// Checks that no sealed segment remains wholly below `offset`, unless a fault may have delayed its

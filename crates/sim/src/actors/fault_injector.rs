@@ -4,8 +4,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Rng, errno};
+use corelog_io::{Clock, IoOp};
 
 use crate::coverage_probes::Probe;
 use crate::engine::partition_dir;
@@ -167,17 +167,9 @@ pub(crate) fn clear_faults(world: &World) {
     world.log_event("everything works again");
 }
 
-fn random_op(rng: &mut Rng) -> IoOp {
-    rng.pick(INJECTABLE_ERRORS).0
-}
-
-fn random_path_pattern(rng: &mut Rng) -> &'static str {
-    rng.pick(FAULT_PATH_PATTERNS)
-}
-
 fn delay_operations(world: &World, rng: &mut Rng) {
-    let op = random_op(rng);
-    let file = random_path_pattern(rng);
+    let op = rng.pick(INJECTABLE_ERRORS).0;
+    let file = rng.pick(FAULT_PATH_PATTERNS);
     let by = Duration::from_micros(rng.between(1_000, 100_000));
     let times = rng.between(1, 20);
     world.log_event(&format!("{times} x {op:?} of {file} take {by:?} longer"));
@@ -185,21 +177,19 @@ fn delay_operations(world: &World, rng: &mut Rng) {
 }
 
 async fn stall_operations(world: &World, rng: &mut Rng) {
-    let op = random_op(rng);
-    let file = random_path_pattern(rng);
+    let op = rng.pick(INJECTABLE_ERRORS).0;
+    let file = rng.pick(FAULT_PATH_PATTERNS);
     world.log_event(&format!("{op:?} of {file} stalls"));
     let fault = Fault::stall().of(op).on(file).from_nth(rng.between(1, 4));
     let fault = world.sim.disk().inject(fault.times(rng.between(1, 3)));
     world.sleep_us(rng.between(1_000, 300_000)).await;
     world.sim.disk().lift(fault);
-    if world.sim.disk().hits(fault) > 0 {
-        world.record_coverage(Probe::Stalled);
-    }
+    world.record_coverage_if(world.sim.disk().hits(fault) > 0, Probe::Stalled);
 }
 
 fn fail_operations(world: &World, rng: &mut Rng) {
     let (op, errno) = rng.pick(INJECTABLE_ERRORS);
-    let file = random_path_pattern(rng);
+    let file = rng.pick(FAULT_PATH_PATTERNS);
     let nth = rng.between(1, 8);
     let times = rng.pick(&[1, 1, 3, u64::MAX]);
     world.log_event(&format!(
@@ -258,16 +248,13 @@ async fn disturb_clock(world: &World, rng: &mut Rng) {
         clock.step(rng.between(0, 3_000_000) as i64);
         world.update_highest_clock_us();
         world.sleep_us(rng.between(1_000, 100_000)).await;
-        if corelog_io::Clock::now_us(clock) >= corelog_io::Clock::ceiling_us(clock) {
-            world.record_coverage(Probe::TimestampBoundReached);
-        }
+        world
+            .record_coverage_if(clock.now_us() >= clock.ceiling_us(), Probe::TimestampBoundReached);
         clock.hold_ceiling(false);
         return;
     }
     let by = rng.pick(&[-3_600_000_000, -1_500_000, -1, 500_000, 3_600_000_000]);
     world.log_event(&format!("the clock steps by {by} us"));
-    if by < 0 {
-        world.record_coverage(Probe::ClockJumpedBack);
-    }
+    world.record_coverage_if(by < 0, Probe::ClockJumpedBack);
     clock.step(by);
 }

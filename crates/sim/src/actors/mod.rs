@@ -22,7 +22,7 @@ pub(crate) use consumer::consumer_key;
 pub(crate) use exact_trim::trim_exactly;
 pub(crate) use fault_injector::{clear_faults, inject_recovery_faults};
 pub(crate) use operator::{delete_segments, reopen};
-pub(crate) use producer::record_append_outcome;
+pub(crate) use producer::{next_batch, record_append, record_append_outcome};
 pub(crate) use reader::read_and_check_whole_log;
 
 /// Counts the actors of a process that are still running.
@@ -37,13 +37,10 @@ impl ActorSet {
         let actors = ActorSet::default();
         for partition in 0..world.partitions.len() {
             let params = world.params.partition(partition);
-            for number in 0..params.producers {
-                let task_world = Rc::clone(world);
-                let rng = rng.fork();
-                actors.spawn(
-                    world,
-                    producer::produce(task_world, partition, number, actors.clone(), rng),
-                );
+            for _ in 0..params.producers {
+                let producer =
+                    producer::produce(Rc::clone(world), partition, actors.clone(), rng.fork());
+                actors.spawn(world, producer);
             }
             for _ in 0..params.readers {
                 actors.spawn(world, reader::run_reader(Rc::clone(world), partition, rng.fork()));

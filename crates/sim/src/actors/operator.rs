@@ -12,7 +12,7 @@ use super::exact_trim::trim_to_random_offset;
 use crate::coverage_probes::Probe;
 use crate::engine::{Engine, check_failure_has_injected_cause};
 use crate::file_damage;
-use crate::handle::{AdminOperationError, AppendOutcome, PartitionHandle};
+use crate::handle::{AdminOperationError, AppendOutcome, PartitionHandle, classify_trim_error};
 use crate::purge::purge;
 use crate::world::World;
 
@@ -68,7 +68,7 @@ async fn flush(world: &World, partition: usize, rng: &mut Rng) {
         // A sync needs the segment file, so a partition that has closed it to save descriptors must
         // open it again.
         AppendOutcome::Unopened(cause) | AppendOutcome::FileReopenFailed(cause) => {
-            world.injected_faults.borrow().explains_error(cause)
+            world.faults().explains_error(cause)
         }
         AppendOutcome::Closed | AppendOutcome::Busy | AppendOutcome::ShardClosed => true,
         // A flush needs no space, creates no segment and assigns no offset.
@@ -85,7 +85,7 @@ async fn flush(world: &World, partition: usize, rng: &mut Rng) {
 
 async fn check_watermarks(world: &World, partition: usize) {
     let Some(handle) = world.handle(partition) else { return };
-    let known = world.partitions[partition].oracle.borrow().observed_bounds();
+    let known = world.oracle(partition).observed_bounds();
     let Some(marks) = handle.watermarks().await else { return };
     world.check_watermarks_are_valid(partition, marks, known);
 }
@@ -94,9 +94,9 @@ async fn trim(world: &World, partition: usize, rng: &mut Rng) {
     let Some(handle) = world.handle(partition) else { return };
     let part = &world.partitions[partition];
     let up_to = rng.below(part.oracle.borrow().known_end_offset() + 2);
-    let PartitionHandle::Shardless(_) = handle else { return };
+    let PartitionHandle::Shardless(log) = handle else { return };
     part.oracle.borrow_mut().record_trim_request(up_to);
-    let Some(result) = handle.trim(up_to).await else { return };
+    let result = log.trim(up_to).await.map_err(|error| classify_trim_error(&error));
     world.log_event(&format!("p{partition} trim up to {up_to}: {result:?}"));
     if let Ok(trimmed) = &result
         && trimmed.start > up_to
@@ -104,7 +104,7 @@ async fn trim(world: &World, partition: usize, rng: &mut Rng) {
     {
         world.fail(format!("partition {partition}: {trimmed:?} is beyond {up_to}"));
     }
-    check_trim(world, partition, "trim", result, Probe::Trimmed);
+    check_trim(world, partition, result, Probe::Trimmed);
 }
 
 /// Sends the topic's retention rule and consumer groups to the partition. If the simulator calls
@@ -132,18 +132,14 @@ async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
     }
     if let Some(result) = handle.apply_retention(params.retention).await {
         world.log_event(&format!("p{partition} retention: {result:?}"));
-        check_trim(world, partition, "trim", result, Probe::RetentionAdvancedStart);
+        check_trim(world, partition, result, Probe::RetentionAdvancedStart);
     }
     // Deleting a consumer group also deletes its stored offset.
     let keys: Vec<_> = (0..params.consumers).map(super::consumer_key).collect();
     let groups: Vec<_> =
         keys.into_iter().filter(|consumer| consumer.kind == ConsumerKind::ConsumerGroup).collect();
     let deletes_groups = params.rewinds && rng.chance(1, 4);
-    let kept = if deletes_groups {
-        Vec::new()
-    } else {
-        groups.iter().map(|consumer| consumer.id).collect()
-    };
+    let kept = Vec::from_iter(groups.iter().filter(|_| !deletes_groups).map(|group| group.id));
     let set_deletion_pending = |is_pending| {
         for consumer in groups.iter().filter(|_| deletes_groups) {
             part.oracle.borrow_mut().set_offset_deletion_pending(*consumer, is_pending);
@@ -191,39 +187,31 @@ pub(crate) async fn delete_segments(world: &World, partition: usize, count: impl
     {
         world.record_coverage(Probe::DeletionBlockedByConsumer);
     }
-    check_trim(world, partition, "trim", result, Probe::SegmentsDeleted);
+    check_trim(world, partition, result, Probe::SegmentsDeleted);
 }
 
 fn check_trim(
     world: &World,
     partition: usize,
-    operation: &str,
     result: Result<Trimmed, AdminOperationError>,
     probe: Probe,
 ) {
     let start = match result {
         Ok(trimmed) => {
-            if trimmed.segments > 0 {
-                world.record_coverage(probe);
-            }
+            world.record_coverage_if(trimmed.segments > 0, probe);
             trimmed.start
         }
         Err(error) => {
-            check_failure_has_injected_cause(world, partition, operation, &error);
+            check_failure_has_injected_cause(world, partition, "trim", &error);
             if let AdminOperationError::Io(_) = error {
-                world.partitions[partition].oracle.borrow_mut().record_failed_trim();
+                world.oracle_mut(partition).record_failed_trim();
             }
             let AdminOperationError::RemovalFailed(start, _) = error else { return };
             start
         }
     };
-    let checked = world.partitions[partition]
-        .oracle
-        .borrow_mut()
-        .record_trim(start, world.update_highest_clock_us());
-    if let Err(violation) = checked {
-        world.fail(format!("partition {partition}: {violation}"));
-    }
+    let checked = world.oracle_mut(partition).record_trim(start, world.update_highest_clock_us());
+    world.check(partition, checked);
 }
 
 /// Closes and reopens the partition, retrying until the open succeeds.
@@ -239,15 +227,7 @@ pub(crate) async fn reopen(world: &World, engine: &Engine, partition: usize) {
             Err(error) => check_failure_has_injected_cause(world, partition, "open", &error),
         };
     }
-    if let Err(error) = engine.close_partition(world, partition).await {
-        check_failure_has_injected_cause(world, partition, "close", &error);
-    }
-    while !world.has_failed() {
-        match engine.open_partition(world, partition).await {
-            Ok(()) => break,
-            Err(error) => check_failure_has_injected_cause(world, partition, "open", &error),
-        };
-        world.sleep_us(5_000).await;
-    }
+    engine.close_partition(world, partition).await;
+    engine.open_until_success(world, partition).await;
     part.is_reopening.set(false);
 }

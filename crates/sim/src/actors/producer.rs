@@ -1,29 +1,23 @@
 //! The producer actor. It usually appends without waiting, and separate tasks check the responses
 //! against the oracle.
 
-use std::future::Future;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use corelog_io::sim::Rng;
-use corelog_shard::{AppendCall, AppendError, Client, PartitionId};
+use corelog_shard::{AppendError, Client, PartitionId};
 use corelog_storage::{Ack, Appended};
 
 use super::ActorSet;
 use crate::batches::ProducerBatch;
 use crate::coverage_probes::Probe;
 use crate::engine::{incarnation, now_us};
-use crate::handle::{AppendOutcome, PartitionHandle, classify_shard_append};
+use crate::handle::{AppendOutcome, classify_shard_append};
 use crate::params::AccessPath;
 use crate::world::World;
 
 /// Sends this producer's appends for one process.
-pub(super) async fn produce(
-    world: Rc<World>,
-    partition: usize,
-    number: usize,
-    actors: ActorSet,
-    mut rng: Rng,
-) {
+pub(super) async fn produce(world: Rc<World>, partition: usize, actors: ActorSet, mut rng: Rng) {
     let params = world.params.partition(partition).clone();
     let mut pinned = None;
     for _ in 0..params.appends {
@@ -36,15 +30,15 @@ pub(super) async fn produce(
             continue;
         };
         if params.access_path == AccessPath::Producer {
-            let task_world = Rc::clone(&world);
             let kept =
                 pinned.get_or_insert_with(|| handle.pinned_client().expect("it has a client"));
-            append_with_retries(&task_world, partition, kept, &actors, &mut rng).await;
+            append_with_retries(&world, partition, kept, &actors, &mut rng).await;
             continue;
         }
         let batch = next_batch(&world, partition, &mut rng);
         let ack = rng.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
-        let (batch_number, response) = append(&world, partition, number, &handle, batch, ack);
+        let (batch_number, bytes) = record_append(&world, partition, batch, ack);
+        let response = handle.append(bytes, ack);
         let task_world = Rc::clone(&world);
         let check_response = async move {
             let outcome = response.await;
@@ -55,28 +49,23 @@ pub(super) async fn produce(
     }
 }
 
-fn next_batch(world: &World, partition: usize, rng: &mut Rng) -> ProducerBatch {
-    let number = world.partitions[partition].oracle.borrow().next_batch_number() as u64;
+pub(crate) fn next_batch(world: &World, partition: usize, rng: &mut Rng) -> ProducerBatch {
+    let number = world.oracle(partition).next_batch_number() as u64;
     ProducerBatch::random(number, world.params.partition(partition).batch_sizes, rng)
 }
 
-fn append(
+/// Reports a batch to the oracle before it is sent. Returns its number and its bytes.
+pub(crate) fn record_append(
     world: &World,
     partition: usize,
-    number: usize,
-    handle: &PartitionHandle,
     batch: ProducerBatch,
     ack: Ack,
-) -> (usize, impl Future<Output = AppendOutcome<Appended>> + use<>) {
+) -> (usize, Bytes) {
     let bytes = batch.bytes.clone();
-    world.log_event(&format!(
-        "p{partition} producer {number} appends batch {} ({} messages, {} bytes) for {ack:?}",
-        world.partitions[partition].oracle.borrow().next_batch_number(),
-        batch.message_count(),
-        bytes.len()
-    ));
-    let batch_number = world.partitions[partition].oracle.borrow_mut().record_append(batch, ack);
-    (batch_number, handle.append(bytes, ack))
+    let size = format!("{} messages, {} bytes", batch.message_count(), bytes.len());
+    let number = world.oracle_mut(partition).record_append(batch, ack);
+    world.log_event(&format!("p{partition} appends batch {number} ({size}) for {ack:?}"));
+    (number, bytes)
 }
 
 /// Appends one batch through a client, retrying until the shard accepts it.
@@ -89,56 +78,37 @@ async fn append_with_retries(
 ) {
     let batch = next_batch(world, partition, rng);
     let ack = rng.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
-    let bytes = batch.bytes.clone();
-    let batch_number = world.partitions[partition].oracle.borrow_mut().record_append(batch, ack);
-    world.log_event(&format!(
-        "p{partition} batch {batch_number} ({} bytes) in turn for {ack:?}",
-        bytes.len()
-    ));
-    let is_busy = |call: &AppendCall| matches!(call.refusal(), Some(AppendError::Busy));
-    let response = client.append(*id, bytes.clone(), ack);
-    if !is_busy(&response) {
-        return spawn_response_check(world, partition, batch_number, response, actors);
-    }
-    record_append_outcome(world, partition, batch_number, classify_shard_append(response.await));
+    let (batch_number, bytes) = record_append(world, partition, batch, ack);
     let mut pause_us = 200;
-    while !world.actors_should_stop.get() {
-        world.sleep_us(pause_us).await;
-        pause_us = (pause_us * 2).min(10_000);
-        // Do not retry while the partition is being opened. The shard would queue the append and
-        // might acknowledge it before the open is reported to the oracle, which would mistake the
-        // batch for one that recovery found.
-        if world.partitions[partition].is_opening.get() {
-            continue;
+    loop {
+        let response = client.append(*id, bytes.clone(), ack);
+        let is_busy = matches!(response.refusal(), Some(AppendError::Busy));
+        let task_world = Rc::clone(world);
+        let check_response = async move {
+            let outcome = classify_shard_append(response.await);
+            record_append_outcome(&task_world, partition, batch_number, outcome);
+        };
+        if !is_busy {
+            return actors.spawn(world, check_response);
+        }
+        check_response.await;
+        loop {
+            if world.actors_should_stop.get() {
+                return;
+            }
+            world.sleep_us(pause_us).await;
+            pause_us = (pause_us * 2).min(10_000);
+            // Do not retry while the partition is being opened. The shard would queue the append and
+            // might acknowledge it before the open is reported to the oracle, which would mistake the
+            // batch for one that recovery found.
+            if !world.partitions[partition].is_opening.get() {
+                break;
+            }
         }
         // Each retry gets a new position in the call order, because other producers' appends may
         // precede it by now.
-        world.partitions[partition].oracle.borrow_mut().record_retry(batch_number);
-        let response = client.append(*id, bytes.clone(), ack);
-        if !is_busy(&response) {
-            return spawn_response_check(world, partition, batch_number, response, actors);
-        }
-        record_append_outcome(
-            world,
-            partition,
-            batch_number,
-            classify_shard_append(response.await),
-        );
+        world.oracle_mut(partition).record_retry(batch_number);
     }
-}
-
-fn spawn_response_check(
-    world: &Rc<World>,
-    partition: usize,
-    batch_number: usize,
-    response: AppendCall,
-    actors: &ActorSet,
-) {
-    let task_world = Rc::clone(world);
-    actors.spawn(world, async move {
-        let outcome = classify_shard_append(response.await);
-        record_append_outcome(&task_world, partition, batch_number, outcome);
-    });
 }
 
 /// Reports the result of an append to the oracle, and checks that any error has a cause.
@@ -150,13 +120,15 @@ pub(crate) fn record_append_outcome(
 ) {
     world.log_event(&format!("p{partition} batch {batch_number}: {outcome:?}"));
     let part = &world.partitions[partition];
-    let injected_faults = world.injected_faults.borrow();
+    let injected_faults = world.faults();
     let mut oracle = part.oracle.borrow_mut();
+    let mut refuse = |probe| {
+        world.record_coverage(probe);
+        oracle.record_refusal(batch_number)
+    };
     let (checked, is_valid) = match outcome {
         AppendOutcome::Ok(appended) => {
-            if part.saw_storage_full.get() {
-                world.record_coverage(Probe::ResumedAfterStorageFull);
-            }
+            world.record_coverage_if(part.saw_storage_full.get(), Probe::ResumedAfterStorageFull);
             let ceiling = corelog_io::Clock::ceiling_us(world.sim.clock());
             if appended.base_timestamp > ceiling {
                 let time = appended.base_timestamp;
@@ -172,25 +144,16 @@ pub(crate) fn record_append_outcome(
             (oracle.record_refusal(batch_number), injected_faults.explains_storage_full(cause))
         }
         AppendOutcome::SegmentCreationFailed(cause) => {
-            world.record_coverage(Probe::NoSegment);
-            (oracle.record_refusal(batch_number), injected_faults.explains_error(cause))
+            (refuse(Probe::NoSegment), injected_faults.explains_error(cause))
         }
         AppendOutcome::FileReopenFailed(cause) => {
-            world.record_coverage(Probe::NoFile);
-            (oracle.record_refusal(batch_number), injected_faults.explains_error(cause))
+            (refuse(Probe::NoFile), injected_faults.explains_error(cause))
         }
         AppendOutcome::OffsetsUnreadable(cause) => {
-            world.record_coverage(Probe::NoOffsets);
-            (oracle.record_refusal(batch_number), injected_faults.explains_error(cause))
+            (refuse(Probe::NoOffsets), injected_faults.explains_error(cause))
         }
-        AppendOutcome::Closed => {
-            world.record_coverage(Probe::AppendDuringClose);
-            (oracle.record_refusal(batch_number), true)
-        }
-        AppendOutcome::Busy => {
-            world.record_coverage(Probe::Busy);
-            (oracle.record_refusal(batch_number), true)
-        }
+        AppendOutcome::Closed => (refuse(Probe::AppendDuringClose), true),
+        AppendOutcome::Busy => (refuse(Probe::Busy), true),
         AppendOutcome::Poisoned(cause) => {
             world.record_coverage(Probe::Poisoned);
             part.poisoned.set(true);

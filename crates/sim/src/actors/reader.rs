@@ -14,7 +14,7 @@ use corelog_storage::{ConsumerKey, From, PollQuery, Watermarks};
 use crate::coverage_probes::Probe;
 use crate::file_damage;
 use crate::handle::{PartitionHandle, PollOutcome};
-use crate::oracle::{OffsetValue, PollBounds, PollRequest, PollResponse, PollSummary, Violation};
+use crate::oracle::{OffsetValue, PollBounds, PollRequest, PollResponse, Violation};
 use crate::world::World;
 
 /// A wait that is longer than any delay that can be injected into a read.
@@ -27,8 +27,8 @@ pub(super) async fn run_reader(world: Rc<World>, partition: usize, mut rng: Rng)
     while !world.actors_should_stop.get() {
         world.sleep_us(1 + rng.below(params.max_pause_us * 2 + 100)).await;
         let Some(handle) = world.handle(partition) else { continue };
-        let times = world.partitions[partition].oracle.borrow().known_batch_timestamps();
-        let end = world.partitions[partition].oracle.borrow().known_end_offset();
+        let times = world.oracle(partition).known_batch_timestamps();
+        let end = world.oracle(partition).known_end_offset();
         let from = match rng.below(8) {
             0 => From::First,
             1 => From::Last(rng.pick(&[0, 1, 5, 100, u32::MAX])),
@@ -72,8 +72,7 @@ pub(super) async fn poll(
     {
         return None;
     }
-    let before =
-        handle.poll_bounds(world, partition, marks, world.injected_faults.borrow().has_io_errors());
+    let before = handle.poll_bounds(world, partition, marks, world.faults().has_io_errors());
     let read = world.sim.disk().count(IoOp::Read);
     let PollQuery { from, max_messages, max_bytes, .. } = query;
     let stored_offset = match from {
@@ -81,28 +80,24 @@ pub(super) async fn poll(
         _ => None,
     };
     let deletion_version = part.oracle.borrow().group_deletion_version();
-    let commit = AutoCommit::begin(world, partition, query.commit);
+    let commit = query.commit.map(|consumer| AutoCommit::begin(world, partition, consumer));
     let long_poll = LongPoll::begin(world, partition);
     let (outcome, halfway) = long_poll.run(world, handle, query).await;
-    if world.sim.disk().count(IoOp::Read) > read {
-        world.record_coverage(Probe::ReadFromDisk);
-    }
+    world.record_coverage_if(world.sim.disk().count(IoOp::Read) > read, Probe::ReadFromDisk);
     // The partition was purged during the poll, and the oracle no longer knows its old content.
     if part.oracle.borrow().incarnation() != incarnation {
         return None;
     }
     // A fault during the poll may have discarded unwritten batches.
-    let faults = world.injected_faults.borrow().has_io_errors();
+    let faults = world.faults().has_io_errors();
     let before = if faults { handle.poll_bounds(world, partition, marks, true) } else { before };
     let stored_offset =
         stored_offset.filter(|_| part.oracle.borrow().group_deletion_version() == deletion_version);
     let request = PollRequest { from, max_messages, max_bytes, stored_offset, before };
-    commit.record_outcome(
-        world,
-        partition,
-        &outcome,
-        long_poll.is_interrupted_by_close(world, partition),
-    );
+    if let Some(commit) = commit {
+        let is_interrupted = long_poll.is_interrupted_by_close(world, partition);
+        commit.record_outcome(world, partition, &outcome, is_interrupted);
+    }
     let PollOutcome::Ok(response) = &outcome else {
         let log_start = handle.watermarks().await.map_or(marks.start(), |marks| marks.start());
         let log_starts = marks.start()..=log_start.max(marks.start());
@@ -129,7 +124,7 @@ pub(super) async fn poll(
     // start at which it was served may be above the starts before and after it.
     let served_from = response.first_offset.unwrap_or(response.next_offset);
     if long_poll.is_interrupted_by_close(world, partition)
-        && world.injected_faults.borrow().may_lose_manifests
+        && world.faults().may_lose_manifests
         && served_from > after.start
         && part.oracle.borrow().may_have_been_trimmed(served_from - 1)
     {
@@ -142,41 +137,17 @@ pub(super) async fn poll(
         oracle.check_served_batches_reached_their_levels(served_end, marks_after)?;
         Ok(summary)
     });
-    match summary {
-        Ok(summary) => {
-            record_poll_coverage(
-                world,
-                summary,
-                stored_offset.flatten().is_some() && response.messages > 0,
-            );
-            Some(PollProgress { next_offset: Some(response.next_offset), log_start: after.start })
-        }
-        Err(violation) => {
-            world.fail(format!("partition {partition}: {violation}"));
-            None
-        }
-    }
+    let summary = world.check(partition, summary)?;
+    let has_resumed = stored_offset.flatten().is_some() && response.messages > 0;
+    world.record_coverage_if(has_resumed, Probe::ResumedFromStoredOffset);
+    world.record_coverage_if(summary.has_partial_batch, Probe::PartialBatchServed);
+    world.record_coverage_if(summary.has_unacknowledged_batch, Probe::UnacknowledgedBatchSurvived);
+    world.record_coverage_if(summary.was_timestamp_lookup_checked, Probe::TimestampPoll);
+    Some(PollProgress { next_offset: Some(response.next_offset), log_start: after.start })
 }
 
-fn record_poll_coverage(world: &World, summary: PollSummary, is_next: bool) {
-    if is_next {
-        world.record_coverage(Probe::ResumedFromStoredOffset);
-    }
-    if summary.has_partial_batch {
-        world.record_coverage(Probe::PartialBatchServed);
-    }
-    if summary.has_unacknowledged_batch {
-        world.record_coverage(Probe::UnacknowledgedBatchSurvived);
-    }
-    if summary.was_timestamp_lookup_checked {
-        world.record_coverage(Probe::TimestampPoll);
-    }
-}
-
-/// The auto-commit of a poll, if it requested one.
-struct AutoCommit(Option<OffsetCommitAttempt>);
-
-struct OffsetCommitAttempt {
+/// The auto-commit of a poll.
+struct AutoCommit {
     consumer: ConsumerKey,
     attempt_number: usize,
     /// Other consumers may already have reached the consumer limit when the poll began.
@@ -186,22 +157,21 @@ struct OffsetCommitAttempt {
 }
 
 impl AutoCommit {
-    fn begin(world: &World, partition: usize, consumer: Option<ConsumerKey>) -> Self {
+    fn begin(world: &World, partition: usize, consumer: ConsumerKey) -> Self {
         let now_us = world.platform().clock().now_us();
-        let was_at_limit =
-            consumer.is_some_and(|consumer| is_at_consumer_limit(world, partition, consumer));
-        let mut oracle = world.partitions[partition].oracle.borrow_mut();
-        AutoCommit(consumer.map(|consumer| {
+        let was_at_consumer_limit = is_at_consumer_limit(world, partition, consumer);
+        let mut oracle = world.oracle_mut(partition);
+        AutoCommit {
+            consumer,
             // The committed offset is unknown until the response arrives.
-            let number =
-                oracle.record_offset_update_attempt(consumer, OffsetValue::Unknown, now_us);
-            OffsetCommitAttempt {
+            attempt_number: oracle.record_offset_update_attempt(
                 consumer,
-                attempt_number: number,
-                was_at_consumer_limit: was_at_limit,
-                offset_update_attempts_at_start: oracle.offset_update_attempts(),
-            }
-        }))
+                OffsetValue::Unknown,
+                now_us,
+            ),
+            was_at_consumer_limit,
+            offset_update_attempts_at_start: oracle.offset_update_attempts(),
+        }
     }
 
     fn record_outcome(
@@ -211,22 +181,15 @@ impl AutoCommit {
         outcome: &PollOutcome,
         is_interrupted: bool,
     ) {
-        let Some(OffsetCommitAttempt {
-            consumer,
-            attempt_number: number,
-            was_at_consumer_limit: was_at_limit,
-            offset_update_attempts_at_start: attempts_before,
-        }) = self.0
-        else {
-            return;
-        };
-        let is_full = was_at_limit || is_at_consumer_limit(world, partition, consumer);
-        let mut oracle = world.partitions[partition].oracle.borrow_mut();
+        let AutoCommit { consumer, attempt_number: number, .. } = self;
+        let attempts_before = self.offset_update_attempts_at_start;
+        let is_full =
+            self.was_at_consumer_limit || is_at_consumer_limit(world, partition, consumer);
+        let mut oracle = world.oracle_mut(partition);
         match outcome {
             PollOutcome::Ok(response) if response.messages > 0 => {
                 world.record_coverage(Probe::AutoCommitted);
-                let may_fail =
-                    is_interrupted || world.injected_faults.borrow().has_errors_or_shortages();
+                let may_fail = is_interrupted || world.faults().has_errors_or_shortages();
                 let last = response.next_offset - 1;
                 let now_us = crate::engine::now_us(world);
                 oracle.record_auto_commit(consumer, number, last, may_fail, now_us);
@@ -247,8 +210,8 @@ impl AutoCommit {
     }
 }
 
-fn is_at_consumer_limit(world: &World, partition: usize, consumer: ConsumerKey) -> bool {
-    let others = world.partitions[partition].oracle.borrow().other_consumer_count(consumer);
+pub(super) fn is_at_consumer_limit(world: &World, partition: usize, consumer: ConsumerKey) -> bool {
+    let others = world.oracle(partition).other_consumer_count(consumer);
     others >= world.params.limits.consumers
 }
 
@@ -363,7 +326,7 @@ fn check_poll_error(
     outcome: &PollOutcome,
 ) -> Option<u64> {
     world.log_event(&format!("p{partition} poll: {outcome:?}"));
-    let injected_faults = world.injected_faults.borrow();
+    let injected_faults = world.faults();
     let is_valid = match outcome {
         PollOutcome::Ok(_) | PollOutcome::Closed | PollOutcome::Busy => true,
         // `AutoCommit::record_outcome` has checked the number of consumers.
@@ -376,10 +339,8 @@ fn check_poll_error(
             drop(injected_faults);
             file_damage::report_disk_state_to_oracles(world);
             world.record_coverage(Probe::CorruptRead);
-            let checked = world.partitions[partition]
-                .oracle
-                .borrow()
-                .check_corruption_report(from, log_starts, *reported);
+            let checked =
+                world.oracle(partition).check_corruption_report(from, log_starts, *reported);
             if let Err(violation) = checked {
                 world
                     .fail(format!("partition {partition}, {from:?}: {outcome:?}, but {violation}"));
@@ -399,19 +360,13 @@ fn check_poll_error(
 /// log against the oracle.
 pub(crate) async fn read_and_check_whole_log(world: &World, partition: usize, rng: &mut Rng) {
     let Some(handle) = world.handle(partition) else { return };
-    let known = world.partitions[partition].oracle.borrow().observed_bounds();
-    let marks = loop {
-        match handle.watermarks().await {
-            Some(marks) => break marks,
-            None => world.sleep_us(500).await,
-        }
-    };
+    let known = world.oracle(partition).observed_bounds();
+    let marks = handle.wait_for_watermarks(world).await;
     if !world.check_watermarks_are_valid(partition, marks, known) {
         return;
     }
-    let end = handle
-        .poll_bounds(world, partition, marks, world.injected_faults.borrow().has_io_errors())
-        .required_end;
+    let end =
+        handle.poll_bounds(world, partition, marks, world.faults().has_io_errors()).required_end;
     let mut next = marks.start();
     // The offset from which every message was polled or reported as damaged.
     let mut read_from = next;
@@ -434,8 +389,7 @@ pub(crate) async fn read_and_check_whole_log(world: &World, partition: usize, rn
             // Skip the damage, so that the rest of the log is checked too.
             let resume = after.unwrap_or(end);
             let skipped = next.max(read_from.min(resume))..resume;
-            let checked =
-                world.partitions[partition].oracle.borrow().check_skipped_offsets(skipped);
+            let checked = world.oracle(partition).check_skipped_offsets(skipped);
             if let Err(violation) = checked {
                 return world.fail(format!("partition {partition}: {violation}"));
             }
@@ -457,10 +411,7 @@ pub(crate) async fn read_and_check_whole_log(world: &World, partition: usize, rn
         }
     }
     if !world.has_failed() {
-        let whole =
-            world.partitions[partition].oracle.borrow_mut().record_whole_log_read(read_from, end);
-        if let Err(violation) = whole {
-            world.fail(format!("partition {partition}: {violation}"));
-        }
+        let whole = world.oracle_mut(partition).record_whole_log_read(read_from, end);
+        world.check(partition, whole);
     }
 }

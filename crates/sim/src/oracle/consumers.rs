@@ -35,7 +35,7 @@ struct OffsetUpdate {
 }
 
 /// The values that one consumer's offset may have had since the partition was opened, oldest first.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 struct OffsetHistory {
     updates: Vec<OffsetUpdate>,
     /// Attempts to store an offset are numbered consecutively, and this is the number of
@@ -54,21 +54,6 @@ struct OffsetHistory {
     was_unreadable: bool,
     /// The consumer group is being deleted, so the offset may disappear at any moment.
     is_group_deletion_pending: bool,
-}
-
-impl Default for OffsetHistory {
-    fn default() -> Self {
-        let updates = vec![OffsetUpdate { value: OffsetValue::Absent, at_us: 0 }];
-        OffsetHistory {
-            updates,
-            attempt_number_of_first_update: 0,
-            oldest_possibly_current_update_index: 0,
-            last_durable_update_index: 0,
-            is_unchanged_since_open: false,
-            was_unreadable: false,
-            is_group_deletion_pending: false,
-        }
-    }
 }
 
 impl OffsetHistory {
@@ -176,7 +161,10 @@ impl ConsumerOffsets {
     }
 
     fn history_mut(&mut self, consumer: ConsumerKey) -> &mut OffsetHistory {
-        self.histories.entry(sort_key(consumer)).or_default()
+        self.histories.entry(sort_key(consumer)).or_insert_with(|| OffsetHistory {
+            updates: vec![OffsetUpdate { value: OffsetValue::Absent, at_us: 0 }],
+            ..OffsetHistory::default()
+        })
     }
 }
 

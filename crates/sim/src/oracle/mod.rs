@@ -35,7 +35,7 @@ use crate::batches::ProducerBatch;
 
 pub(crate) use consumers::OffsetValue;
 pub(crate) use damage::CorruptionReport;
-pub(crate) use polls::{PollBounds, PollRequest, PollResponse, PollSummary};
+pub(crate) use polls::{PollBounds, PollRequest, PollResponse};
 pub(crate) use recovery::{Crash, OpenMode};
 
 /// The description of a violated guarantee.
@@ -74,6 +74,7 @@ struct StoredBatch {
 }
 
 /// The model of one partition's guarantees.
+#[derive(Default)]
 pub(crate) struct Oracle {
     partition_id: u32,
     enforce_fsync: bool,
@@ -121,28 +122,7 @@ pub(crate) struct ObservedBounds {
 
 impl Oracle {
     pub(crate) fn new(partition_id: u32, enforce_fsync: bool) -> Self {
-        Oracle {
-            partition_id,
-            enforce_fsync,
-            sent: Vec::new(),
-            append_call_count: 0,
-            batches_by_base_offset: BTreeMap::new(),
-            retention: retention::RetentionState::default(),
-            exact_starts: BTreeSet::new(),
-            consumers: consumers::ConsumerOffsets::default(),
-            incarnation: 1,
-            append_calls_in_earlier_incarnations: 0,
-            end_offset_surviving_kill: 0,
-            end_offset_surviving_power_cut: 0,
-            flushed_appends_by_ack_level: [0; 2],
-            end_offset_at_open: 0,
-            open_mode: OpenMode::Writable,
-            append_calls_before_open: 0,
-            append_calls_before_close: 0,
-            highest_timestamp: 0,
-            highest_timestamp_at_open: 0,
-            damage: damage::KnownDamage::default(),
-        }
+        Oracle { partition_id, enforce_fsync, incarnation: 1, ..Oracle::default() }
     }
 
     /// Returns the number of append calls so far. A flush issued now covers all of them.

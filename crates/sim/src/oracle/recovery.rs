@@ -15,8 +15,9 @@ pub(crate) enum Crash {
 }
 
 /// The state in which a recovery left the log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OpenMode {
+    #[default]
     Writable,
     /// Recovery could not change the files, so a torn tail is still there.
     ReadOnly,

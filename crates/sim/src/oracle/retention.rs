@@ -94,15 +94,9 @@ impl Oracle {
     /// Whether the message at `offset` may have been trimmed: it is below the start, or an
     /// interrupted operation may have moved the start.
     pub(crate) fn may_have_been_trimmed(&self, offset: u64) -> bool {
-        let RetentionState {
-            start_offset: start,
-            was_segment_deletion_requested: was_deletion_requested,
-            rule,
-            ..
-        } = self.retention;
-        offset < start.max(self.highest_requested_start())
-            || was_deletion_requested
-            || rule.is_some()
+        offset < self.start_offset().max(self.highest_requested_start())
+            || self.retention.was_segment_deletion_requested
+            || self.retention.rule.is_some()
     }
 
     /// Allows the start to move back to the oldest of `files`, given as first offset and length. Its
@@ -170,16 +164,12 @@ impl Oracle {
             return Err(format!("the log was trimmed to {start}, where no batch begins"));
         }
         if start > self.highest_requested_start() {
-            let RetentionState {
-                was_segment_deletion_requested: was_deletion_requested,
-                rule,
-                slowest_consumer_offset_bound: consumer_barrier,
-                ..
-            } = self.retention;
+            let was_deletion_requested = self.retention.was_segment_deletion_requested;
+            let rule = self.retention.rule;
             if !was_deletion_requested && rule.is_none() {
                 return Err(format!("the log begins at {start}, and nobody asked for that"));
             }
-            if let Some(consumer_barrier) = consumer_barrier
+            if let Some(consumer_barrier) = self.retention.slowest_consumer_offset_bound
                 && start > consumer_barrier.saturating_add(1)
             {
                 return Err(format!(

@@ -22,7 +22,7 @@ use corelog_io::task::join_all;
 use corelog_io::{Clock, IoOp};
 
 use crate::simulation::{CheckResult, RunSettings, catch_violation};
-use crate::{Failure, Probe, Report, Scenario};
+use crate::{Failure, Probe, Report};
 use node::{Node, StartMode};
 use world::World;
 
@@ -149,7 +149,7 @@ async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
         async move {
             if is_former {
                 node.run_workload(&mut rng, 30, false).await?;
-                node.is_fenced().then(|| world.record_coverage(Probe::RunningOwnerFenced));
+                world.record_coverage_if(node.is_fenced(), Probe::RunningOwnerFenced);
                 return Ok(());
             }
             world.restore_node_from_bucket().await?;

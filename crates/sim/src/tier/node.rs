@@ -8,13 +8,10 @@ use std::time::Duration;
 
 use corelog_format::{BatchBuilder, Message};
 use corelog_io::sim::Rng;
-use corelog_io::{Clock, Disk, Platform, Spawn};
-use corelog_shard::{
-    Client, ClientLimits, ControlError, CopyOut, PartitionId, PollError, Shard, ShardLimits,
-    Shards, TopicSettings,
-};
+use corelog_io::{Clock, Disk};
+use corelog_shard::{Client, ControlError, PollError, Shards, TopicSettings};
 use corelog_storage::{
-    Ack, Bucket, From, Location, LogConfig, Ownership, PollError as Failed, PollQuery, Retention,
+    Ack, Bucket, From, LogConfig, Ownership, PollError as Failed, PollQuery, Retention,
     SharedLimits, TierStats, TrimError,
 };
 
@@ -98,7 +95,7 @@ impl<'a> Node<'a> {
                     .await?;
             }
             let report = shards.open(PARTITION_ID, location, config).await?;
-            (report.replayed_batches > 0).then(|| world.record_coverage(Probe::TieredReplay));
+            world.record_coverage_if(report.replayed_batches > 0, Probe::TieredReplay);
             if world.is_journaled {
                 replace_journal(&world.sim, expected_state.journal_path(), has_journal, &shards)
                     .await?;
@@ -231,7 +228,7 @@ impl<'a> Node<'a> {
         if scrubbed.damaged > 0 && self.world.damage.borrow().is_empty() {
             return Err(format!("a scrub at {offset} reports {scrubbed:?} without damage"));
         }
-        (scrubbed.repaired > 0).then(|| self.world.record_coverage(Probe::ScrubRepaired));
+        self.world.record_coverage_if(scrubbed.repaired > 0, Probe::ScrubRepaired);
         Ok(scrubbed.next)
     }
 
@@ -276,8 +273,10 @@ impl<'a> Node<'a> {
                 self.expected.node_number, trimmed.start
             ));
             self.expected.lowest_allowed_start.update(|start| start.max(trimmed.start));
-            (trimmed.segments > 0 && trimmed.start <= local_start)
-                .then(|| self.world.record_coverage(Probe::RemoteTrimmed));
+            self.world.record_coverage_if(
+                trimmed.segments > 0 && trimmed.start <= local_start,
+                Probe::RemoteTrimmed,
+            );
         }
     }
 
@@ -326,7 +325,7 @@ impl<'a> Node<'a> {
         let records = match self.client.poll(PARTITION_ID, query).await {
             Ok(records) => records,
             Err(PollError::Storage(Failed::Io(_)) | PollError::Busy) if has_faults => {
-                is_remote.then(|| self.world.record_coverage(Probe::RemoteReadFailed));
+                self.world.record_coverage_if(is_remote, Probe::RemoteReadFailed);
                 return Ok(first);
             }
             Err(PollError::Storage(Failed::Corrupt { .. }))
@@ -366,7 +365,7 @@ impl<'a> Node<'a> {
         } else {
             Probe::RemoteTimestampPoll
         };
-        is_remote.then(|| self.world.record_coverage(probe));
+        self.world.record_coverage_if(is_remote, probe);
         Ok(records.next_offset())
     }
 
@@ -415,8 +414,8 @@ impl<'a> Node<'a> {
         world.sim.clock().sleep(Duration::from_secs(20)).await;
         let stats = self.verified_tier_stats().await?;
         let unlisted = world.count_objects_not_in_manifest();
-        (stats.deleted_objects > 0).then(|| world.record_coverage(Probe::ObjectsDeleted));
-        (stats.repaired_objects > 0).then(|| world.record_coverage(Probe::ObjectRepaired));
+        world.record_coverage_if(stats.deleted_objects > 0, Probe::ObjectsDeleted);
+        world.record_coverage_if(stats.repaired_objects > 0, Probe::ObjectRepaired);
         if stats.lag_segments + stats.failing_partitions + stats.damaged_objects > 0 || unlisted > 0
         {
             return Err(format!("not settled, with {unlisted} unlisted objects: {stats:?}"));

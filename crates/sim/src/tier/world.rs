@@ -12,16 +12,16 @@ use corelog_format::tier::{
     MANIFEST_COPY_FILE, Owner, PublishedManifest, RemoteManifest, generation_of_key, manifest_key,
 };
 use corelog_format::{FileKind, SLOT_LEN, TieredManifest, parse_file_name};
-use corelog_io::sim::{Event, Rng, Sim, SimStore, StoreFault, StoreOp};
+use corelog_io::sim::{Event, Rng, SimStore, StoreFault, StoreOp};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Snapshot, TierConfig, TierError, claim_published_manifest, take_over};
 
 use super::CheckResult;
 use super::damage::InjectedDamage;
 use super::expected_state::ExpectedNodeState;
+use crate::Probe;
 use crate::journal_tier_setup::{BacklogState, segment_offset_in};
 use crate::simulation::{RunSettings, Simulation};
-use crate::{CoverageCounts, Probe, Scenario};
 
 pub(super) const INCARNATION: u64 = 7;
 
@@ -119,7 +119,7 @@ impl World {
         let damage = Rc::<RefCell<InjectedDamage>>::default();
         let published = Rc::<RefCell<PublishedManifest>>::default();
         let watched = (Rc::clone(&damage), Rc::clone(&published), Rc::clone(&violation));
-        // The simulated tasks own the store, so a strong reference would be a cycle.
+        // The simulated tasks refer to the store, so a strong reference would be a cycle.
         let log = Rc::downgrade(&simulation);
         let mut keys = BTreeSet::new();
         store.watch(move |objects| {
@@ -189,8 +189,10 @@ impl World {
             }
             let is_eviction =
                 event.op == IoOp::Remove && segment >= Some(node_state.highest_allowed_start.get());
-            (is_eviction && self.backlog.get() == BacklogState::Draining)
-                .then(|| self.record_coverage(Probe::EvictedInDrain));
+            self.record_coverage_if(
+                is_eviction && self.backlog.get() == BacklogState::Draining,
+                Probe::EvictedInDrain,
+            );
         }
         self.log_event(event);
     }
@@ -252,13 +254,12 @@ impl World {
         self.end_process(is_power_cut, seed);
         disk.lift_all();
         self.backlog.take();
-        self.is_restoring.get().then(|| self.record_coverage(Probe::CrashInRestore));
-        (self.count_objects_not_in_manifest() > 0)
-            .then(|| self.record_coverage(Probe::CrashInUpload));
+        self.record_coverage_if(self.is_restoring.get(), Probe::CrashInRestore);
+        self.record_coverage_if(self.count_objects_not_in_manifest() > 0, Probe::CrashInUpload);
         let is_repair = |path: &PathBuf| {
             path.starts_with(ledger.dir()) && path.to_string_lossy().contains("repair")
         };
-        disk.files().iter().any(is_repair).then(|| self.record_coverage(Probe::CrashInRepair));
+        self.record_coverage_if(disk.files().iter().any(is_repair), Probe::CrashInRepair);
         let Some(TieredManifest { local, log_start }) = self.local_manifest(&ledger) else {
             return Ok(());
         };
@@ -271,7 +272,7 @@ impl World {
             let copy =
                 disk.contents(format!("{}/{MANIFEST_COPY_FILE}", ledger.dir())).unwrap_or_default();
             let known = RemoteManifest::decode(&copy, INCARNATION).map_or(0, |copy| copy.end());
-            (known < local.first_offset).then(|| self.record_coverage(Probe::ManifestCopyOutdated));
+            self.record_coverage_if(known < local.first_offset, Probe::ManifestCopyOutdated);
             let published = self.published_manifest.borrow().end();
             if published < local.first_offset {
                 return Err(format!(
@@ -312,10 +313,12 @@ impl World {
         if manifest.visible_start > former.highest_exact_start.get().min(end) {
             return Err(format!("the restored log is hidden below {}", manifest.visible_start));
         }
-        (manifest.visible_start > start).then(|| self.record_coverage(Probe::ExactStartRestored));
-        (end < former.lowest_exact_start.get())
-            .then(|| self.record_coverage(Probe::ExactStartBeyondBucket));
-        (end < former.durable_end.get()).then(|| self.record_coverage(Probe::OffsetsReused));
+        self.record_coverage_if(manifest.visible_start > start, Probe::ExactStartRestored);
+        self.record_coverage_if(
+            end < former.lowest_exact_start.get(),
+            Probe::ExactStartBeyondBucket,
+        );
+        self.record_coverage_if(end < former.durable_end.get(), Probe::OffsetsReused);
         let ledger = former.for_restored_node(owner, &manifest);
         for (name, bytes) in Snapshot::files_from_bucket(manifest, &[]) {
             self.sim
