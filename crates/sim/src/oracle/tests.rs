@@ -315,8 +315,12 @@ fn a_hole_among_trimmed_files_hides_only_its_own_offsets_and_is_no_unreadable_ta
     }
 }
 
-fn consumer_key(id: u32) -> ConsumerKey {
-    ConsumerKey::numbered(id)
+const CONSUMER: ConsumerKey = ConsumerKey::numbered(1);
+
+/// Stores the consumer's offset, and reports the acknowledgement.
+fn store(oracle: &mut Oracle, offset: u64, durable: bool) {
+    let attempt = oracle.record_offset_update_attempt(CONSUMER, OffsetValue::At(offset), 1);
+    oracle.record_offset_stored(CONSUMER, attempt, durable);
 }
 
 #[test]
@@ -359,9 +363,7 @@ fn the_log_start_may_advance_only_by_a_trim_a_deletion_or_a_retention_rule() {
 fn a_segment_deletion_must_keep_messages_that_a_consumer_has_not_read() {
     let moved = |stored: u64, start: u64| {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-        let attempt =
-            oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(stored), 1);
-        oracle.record_offset_stored(consumer_key(1), attempt, false);
+        store(&mut oracle, stored, false);
         oracle.reset_slowest_consumer_bound();
         oracle.record_segment_deletion_request();
         oracle.record_trim(start, 99)
@@ -373,9 +375,7 @@ fn a_segment_deletion_must_keep_messages_that_a_consumer_has_not_read() {
     // counts.
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
     for stored in [2, 0] {
-        let attempt =
-            oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(stored), 1);
-        oracle.record_offset_stored(consumer_key(1), attempt, false);
+        store(&mut oracle, stored, false);
     }
     oracle.reset_slowest_consumer_bound();
     oracle.record_segment_deletion_request();
@@ -388,8 +388,7 @@ fn a_failed_deletion_may_pass_a_later_consumer_only_until_the_next_writable_open
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
         oracle.record_segment_deletion_request();
         oracle.record_failed_trim();
-        let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(0), 1);
-        oracle.record_offset_stored(consumer_key(1), attempt, false);
+        store(&mut oracle, 0, false);
         if is_reopened {
             oracle.record_recovered_end(3, OpenMode::Writable);
         }
@@ -419,12 +418,9 @@ fn a_log_start_offset_at_which_no_batch_can_begin_is_rejected() {
     begins(&[0, 2, 3], 1).unwrap_err();
 }
 
-fn verify_offset_and_detect_rollback(
-    oracle: &mut Oracle,
-    consumer: ConsumerKey,
-    stored: Option<u64>,
-) -> Result<bool, Violation> {
-    oracle.verify_offset_and_detect_rollback(consumer, stored, oracle.group_deletion_version())
+/// Checks the result of a read of the consumer's offset.
+fn verify_read(oracle: &mut Oracle, stored: Option<u64>) -> Result<bool, Violation> {
+    oracle.verify_offset_and_detect_rollback(CONSUMER, stored, oracle.group_deletion_version())
 }
 
 #[test]
@@ -433,12 +429,10 @@ fn a_consumer_offset_that_no_store_or_recovery_can_have_produced_is_rejected() {
     let after = |end: u64, reported: Option<u64>| {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
         for (stored, durable) in [(0, false), (1, true), (2, false)] {
-            let attempt =
-                oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(stored), 1);
-            oracle.record_offset_stored(consumer_key(1), attempt, durable);
+            store(&mut oracle, stored, durable);
         }
         oracle.consumers.record_open(end, false, 1);
-        verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), reported).map(|_| ())
+        verify_read(&mut oracle, reported).map(|_| ())
     };
     after(3, Some(2)).unwrap();
     after(3, Some(1)).unwrap();
@@ -450,31 +444,30 @@ fn a_consumer_offset_that_no_store_or_recovery_can_have_produced_is_rejected() {
     after(0, Some(0)).unwrap_err();
     // Without a crash, the last stored offset counts and a refused store has no effect.
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-    let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(1), 1);
-    oracle.record_offset_stored(consumer_key(1), attempt, false);
-    let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(2), 1);
-    oracle.record_offset_update_refusal(consumer_key(1), attempt);
-    assert_eq!(oracle.stored_offset_if_known(consumer_key(1)), Some(Some(1)));
-    verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(2)).unwrap_err();
-    verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(1)).unwrap();
-    verify_offset_and_detect_rollback(&mut oracle, consumer_key(2), None).unwrap();
+    store(&mut oracle, 1, false);
+    let attempt = oracle.record_offset_update_attempt(CONSUMER, OffsetValue::At(2), 1);
+    oracle.record_offset_update_refusal(CONSUMER, attempt);
+    assert_eq!(oracle.stored_offset_if_known(CONSUMER), Some(Some(1)));
+    verify_read(&mut oracle, Some(2)).unwrap_err();
+    verify_read(&mut oracle, Some(1)).unwrap();
+    oracle.verify_offset_and_detect_rollback(ConsumerKey::numbered(2), None, 0).unwrap();
     // Auto-commit never lowers the offset.
-    let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::Unknown, 1);
-    oracle.record_auto_commit(consumer_key(1), attempt, 0, false, 1);
-    verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(0)).unwrap_err();
-    verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(1)).unwrap();
+    let attempt = oracle.record_offset_update_attempt(CONSUMER, OffsetValue::Unknown, 1);
+    oracle.record_auto_commit(CONSUMER, attempt, 0, false, 1);
+    verify_read(&mut oracle, Some(0)).unwrap_err();
+    verify_read(&mut oracle, Some(1)).unwrap();
 }
 
 #[test]
 fn the_time_in_which_an_automatic_commit_becomes_durable_begins_with_the_reply() {
     for (reply_us, may_be_lost) in [(1, false), (2_500_000, true)] {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-        let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::Unknown, 1);
-        oracle.record_auto_commit(consumer_key(1), attempt, 2, false, reply_us);
+        let attempt = oracle.record_offset_update_attempt(CONSUMER, OffsetValue::Unknown, 1);
+        oracle.record_auto_commit(CONSUMER, attempt, 2, false, reply_us);
         oracle.mark_old_offsets_durable(3_000_000);
         oracle.record_crash(Crash::PowerCut);
         oracle.consumers.record_open(3, false, 3_000_000);
-        let lost = verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), None);
+        let lost = verify_read(&mut oracle, None);
         assert_eq!(lost.is_ok(), may_be_lost);
     }
 }
@@ -483,22 +476,19 @@ fn the_time_in_which_an_automatic_commit_becomes_durable_begins_with_the_reply()
 /// unless it was overwritten.
 #[test]
 fn a_consumer_offset_unreadable_in_one_recovery_may_return_later_unless_overwritten() {
-    let later = |store: bool, had_read_errors: bool| {
+    let later = |is_overwritten: bool, had_read_errors: bool| {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-        let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(1), 1);
-        oracle.record_offset_stored(consumer_key(1), attempt, true);
+        store(&mut oracle, 1, true);
         oracle.consumers.record_open(3, had_read_errors, 1);
         if had_read_errors {
-            verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), None)?;
+            verify_read(&mut oracle, None)?;
         }
-        if store {
-            let attempt =
-                oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(2), 2);
-            oracle.record_offset_stored(consumer_key(1), attempt, true);
+        if is_overwritten {
+            store(&mut oracle, 2, true);
         }
         oracle.consumers.record_close();
         oracle.consumers.record_open(3, false, 3);
-        verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(1))
+        verify_read(&mut oracle, Some(1))
     };
     later(false, true).unwrap();
     later(false, false).unwrap();
@@ -509,18 +499,17 @@ fn a_consumer_offset_unreadable_in_one_recovery_may_return_later_unless_overwrit
 #[test]
 fn the_oracle_accepts_a_stale_offset_read_while_its_consumer_group_is_being_deleted() {
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-    let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(1), 1);
-    oracle.record_offset_stored(consumer_key(1), attempt, true);
+    store(&mut oracle, 1, true);
     let changes_at_request = oracle.group_deletion_version();
-    oracle.set_offset_deletion_pending(consumer_key(1), true);
-    oracle.set_offset_deletion_pending(consumer_key(1), false);
-    oracle.verify_offset_and_detect_rollback(consumer_key(1), Some(1), changes_at_request).unwrap();
-    assert!(oracle.may_have_no_offset(consumer_key(1)));
+    oracle.set_offset_deletion_pending(CONSUMER, true);
+    oracle.set_offset_deletion_pending(CONSUMER, false);
+    oracle.verify_offset_and_detect_rollback(CONSUMER, Some(1), changes_at_request).unwrap();
+    assert!(oracle.may_have_no_offset(CONSUMER));
     // Once a read that was sent after the deletion returns an offset, the oracle accepts no other
     // value.
-    verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(1)).unwrap();
-    assert!(!oracle.may_have_no_offset(consumer_key(1)));
-    verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), None).unwrap_err();
+    verify_read(&mut oracle, Some(1)).unwrap();
+    assert!(!oracle.may_have_no_offset(CONSUMER));
+    verify_read(&mut oracle, None).unwrap_err();
 }
 
 #[test]
@@ -541,11 +530,10 @@ fn the_oracle_allows_no_tearing_or_unrequested_trim_of_a_batch_acknowledged_as_w
 #[test]
 fn a_new_incarnation_keeps_no_batches_or_offsets_of_the_old_one() {
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-    let attempt = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(1), 1);
-    oracle.record_offset_stored(consumer_key(1), attempt, true);
+    store(&mut oracle, 1, true);
     oracle.set_incarnation(2);
     assert_eq!(
-        (oracle.known_end_offset(), oracle.stored_offset_if_known(consumer_key(1))),
+        (oracle.known_end_offset(), oracle.stored_offset_if_known(CONSUMER)),
         (0, Some(None))
     );
     // A late acknowledgement for the old incarnation is ignored, but serving one of its batches is
@@ -562,20 +550,18 @@ fn a_consumer_offset_recovered_after_a_kill_must_be_durable_after_a_delay_or_a_c
     let later = |aged_us: Option<u64>, closed: bool, reported: u64| {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
         for (offset, durable) in [(0, true), (1, false)] {
-            let attempt =
-                oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(offset), 1);
-            oracle.record_offset_stored(consumer_key(1), attempt, durable);
+            store(&mut oracle, offset, durable);
         }
         oracle.consumers.record_crash();
         oracle.consumers.record_open(3, false, 5);
-        verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(1))?;
+        verify_read(&mut oracle, Some(1))?;
         aged_us.into_iter().for_each(|now_us| oracle.mark_old_offsets_durable(now_us));
         if closed {
             oracle.consumers.record_close();
         }
         oracle.consumers.record_crash();
         oracle.consumers.record_open(3, false, 9_000_000);
-        verify_offset_and_detect_rollback(&mut oracle, consumer_key(1), Some(reported))
+        verify_read(&mut oracle, Some(reported))
     };
     later(None, false, 0).unwrap();
     later(Some(1_000_000), false, 0).unwrap();
@@ -589,11 +575,10 @@ fn a_consumer_offset_recovered_after_a_kill_must_be_durable_after_a_delay_or_a_c
 #[test]
 fn a_late_refusal_of_an_offset_store_from_before_a_reopen_cancels_no_newer_update() {
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-    let stored = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(0), 1);
-    oracle.record_offset_stored(consumer_key(1), stored, true);
-    let late = oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::At(1), 1);
+    store(&mut oracle, 0, true);
+    let late = oracle.record_offset_update_attempt(CONSUMER, OffsetValue::At(1), 1);
     oracle.consumers.record_open(3, false, 2);
-    oracle.record_offset_update_attempt(consumer_key(1), OffsetValue::Absent, 3);
-    oracle.record_offset_update_refusal(consumer_key(1), late);
-    assert!(oracle.may_have_no_offset(consumer_key(1)));
+    oracle.record_offset_update_attempt(CONSUMER, OffsetValue::Absent, 3);
+    oracle.record_offset_update_refusal(CONSUMER, late);
+    assert!(oracle.may_have_no_offset(CONSUMER));
 }

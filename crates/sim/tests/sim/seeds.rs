@@ -1,40 +1,79 @@
 //! A fixed set of seeds: the guarantees hold, the rare states are reached, and each seed is
 //! reproducible.
 
-use corelog_sim::{Campaign, CampaignResult, run};
+use std::ops::Range;
 
-/// The number of seeds in every test run. `scripts/sim.sh` runs longer campaigns on other seeds.
-const SEEDS: u64 = 200;
+use corelog_sim::{Campaign, CampaignResult, CoverageCounts, Scenario};
+
+/// Runs `seeds` in campaigns of `seeds_per_campaign`, until they have reached every rare state. A
+/// change to the engine alters what each seed does, so no fixed number of them is certain to be
+/// enough. `scripts/sim.sh` runs longer campaigns on other seeds.
+fn assert_seeds_pass_and_cover_every_rare_state(
+    scenario: Scenario,
+    seeds: Range<u64>,
+    seeds_per_campaign: u64,
+) {
+    let mut reached = CoverageCounts::default();
+    for first_seed in seeds.clone().step_by(seeds_per_campaign as usize) {
+        let campaign = Campaign {
+            first_seed,
+            seeds_max: seeds_per_campaign,
+            deadline: None,
+            threads: 2,
+            events_in_failure_report: 100,
+        };
+        let CampaignResult { finished_seeds, mut probes, failure } = campaign.run(scenario);
+        if let Some(failure) = failure {
+            panic!("{failure}");
+        }
+        assert_eq!(finished_seeds, seeds_per_campaign);
+        probes.merge(&reached);
+        if probes.unreached_probes().is_empty() {
+            return;
+        }
+        reached = probes;
+    }
+    panic!("never reached in seeds {seeds:?}: {:?}\n{reached}", reached.unreached_probes());
+}
 
 #[test]
 fn storage_simulations_pass_and_cover_every_required_rare_state() {
-    let campaign = Campaign {
-        first_seed: 0,
-        seeds_max: SEEDS,
-        deadline: None,
-        threads: 2,
-        events_in_failure_report: 60,
-    };
-    let CampaignResult { finished_seeds: seeds, probes, failure } = campaign.run();
-    if let Some(failure) = failure {
-        panic!("{failure}");
-    }
-    assert_eq!(seeds, SEEDS);
-    let missed = probes.unreached_probes();
-    assert!(missed.is_empty(), "never reached in {SEEDS} seeds: {missed:?}\n{probes}");
+    assert_seeds_pass_and_cover_every_rare_state(Scenario::Storage, 0..200, 200);
+}
+
+#[test]
+fn journal_simulations_pass_and_cover_every_required_rare_state() {
+    assert_seeds_pass_and_cover_every_rare_state(Scenario::Journal, 160..760, 20);
+}
+
+#[test]
+fn replica_simulations_pass_and_cover_every_required_rare_state() {
+    assert_seeds_pass_and_cover_every_rare_state(Scenario::Replica, 0..64, 64);
+}
+
+#[test]
+fn tier_simulations_pass_and_cover_every_required_rare_state() {
+    assert_seeds_pass_and_cover_every_rare_state(Scenario::Tier, 0..600, 100);
+}
+
+#[test]
+fn truncation_simulations_pass_and_cover_every_required_rare_state() {
+    assert_seeds_pass_and_cover_every_rare_state(Scenario::Truncation, 0..64, 64);
 }
 
 #[test]
 fn the_same_seed_produces_the_same_report() {
-    for seed in [0, 1, 2, 3, 5, 8, 13, 21, 34, 55] {
-        let first = run(seed, 0).unwrap_or_else(|failure| panic!("{failure}"));
-        let second = run(seed, 0).unwrap_or_else(|failure| panic!("{failure}"));
+    let run = |scenario: Scenario, seed| {
+        scenario.run_with_thread_setup(|| {}, seed, 0).unwrap_or_else(|failure| panic!("{failure}"))
+    };
+    let storage = [0, 1, 2, 3, 5, 8, 13, 21, 34, 55].map(|seed| (Scenario::Storage, seed));
+    for (scenario, seed) in (0..4).map(|seed| (Scenario::Journal, seed)).chain(storage) {
+        let first = run(scenario, seed);
         assert!(first.event_count > 10);
-        assert_eq!(first, second, "seed {seed}");
+        assert_eq!(first, run(scenario, seed), "{scenario:?}, seed {seed}");
     }
-    let one = run(1, 0).unwrap();
-    let other = run(2, 0).unwrap();
-    assert_ne!(one.history_hash, other.history_hash, "different seeds have different hashes");
+    let [one, other] = [1, 2].map(|seed| run(Scenario::Storage, seed).history_hash);
+    assert_ne!(one, other, "different seeds have different hashes");
 }
 
 #[test]

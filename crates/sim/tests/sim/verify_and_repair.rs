@@ -14,8 +14,8 @@ use corelog_storage::{Ack, From, LogConfig, OpenReport, PollError};
 use corelog_testkit::sampled_or_all_seeds;
 
 use crate::common::{
-    Log, PARTITION_ID, append_and_flush, batch, default_location, index_file, log_file, poll,
-    stamp_batch_header, try_open,
+    Log, PARTITION_ID, append_and_flush, batch, default_location, poll, stamp_batch_header,
+    try_open,
 };
 
 /// The number of seeds of each test in the full campaign.
@@ -140,37 +140,39 @@ enum DamageKind {
 
 /// Damages a random segment once. Returns the segment's first offset and the kind of damage.
 fn damage_random_segment(files: &mut PartitionFiles, rng: &mut Rng) -> (u64, DamageKind) {
+    use DamageKind::*;
     let number = rng.index(files.segments.len());
     let segment = &mut files.segments[number];
     let len = segment.bytes.len();
     if len < 2 {
-        return (segment.first_offset, DamageKind::Truncation);
+        return (segment.first_offset, Truncation);
     }
     let at = rng.index(len);
     let part = at..(at + rng.between(1, 600) as usize).min(len);
     let whole = segment.batch_byte_ranges[rng.index(segment.batch_byte_ranges.len())].clone();
     let whole = whole.start.min(len)..whole.end.min(len);
     let bytes = &mut segment.bytes;
-    let damage = match rng.below(8) {
-        0 | 1 => DamageKind::BitFlip,
-        2 => DamageKind::Truncation,
-        3 => DamageKind::Zeros,
-        4 => DamageKind::Noise,
-        5 => DamageKind::RemovedBatch,
-        6 => DamageKind::DuplicatedBatch,
-        _ => DamageKind::TrailingZeros,
-    };
+    let damage = rng.pick(&[
+        BitFlip,
+        BitFlip,
+        Truncation,
+        Zeros,
+        Noise,
+        RemovedBatch,
+        DuplicatedBatch,
+        TrailingZeros,
+    ]);
     match damage {
-        DamageKind::BitFlip => bytes[at] ^= 1 << rng.below(8),
-        DamageKind::Truncation => bytes.truncate(at),
-        DamageKind::Zeros => bytes[part].fill(0),
-        DamageKind::Noise => bytes[part].iter_mut().for_each(|byte| *byte = rng.next_u64() as u8),
-        DamageKind::RemovedBatch => drop(bytes.drain(whole)),
-        DamageKind::DuplicatedBatch => {
+        BitFlip => bytes[at] ^= 1 << rng.below(8),
+        Truncation => bytes.truncate(at),
+        Zeros => bytes[part].fill(0),
+        Noise => bytes[part].iter_mut().for_each(|byte| *byte = rng.next_u64() as u8),
+        RemovedBatch => drop(bytes.drain(whole)),
+        DuplicatedBatch => {
             let copy = bytes[whole.clone()].to_vec();
             bytes.splice(whole.end..whole.end, copy);
         }
-        DamageKind::TrailingZeros => bytes.resize(len + rng.between(1, 9_000) as usize, 0),
+        TrailingZeros => bytes.resize(len + rng.between(1, 9_000) as usize, 0),
     }
     (segment.first_offset, damage)
 }
@@ -233,23 +235,21 @@ fn segment_batch_states(
     all
 }
 
-/// Writes the files both to a real directory and to the simulated disk.
-fn write_files(files: &PartitionFiles, dir: &Path, sim: &Sim) {
-    for segment in &files.segments {
-        let first = segment.first_offset;
-        for (name, path, bytes) in [
-            (segment_file_name(first), log_file(first), &segment.bytes),
-            (index_file_name(first), index_file(first), &segment.index_file_bytes),
-        ] {
-            fs::write(dir.join(name), bytes).expect("written");
-            sim.disk().put(path, bytes).expect("the disk has space");
-        }
+fn temporary_partition_dir() -> (tempfile::TempDir, PathBuf) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("partitions").join(PARTITION_ID.to_string());
+    fs::create_dir_all(&path).expect("created");
+    (dir, path)
+}
+
+/// Writes the files to a real directory.
+fn write_files(files: &PartitionFiles, dir: &Path) {
+    for Segment { first_offset, bytes, index_file_bytes, .. } in &files.segments {
+        fs::write(dir.join(segment_file_name(*first_offset)), bytes).expect("written");
+        fs::write(dir.join(index_file_name(*first_offset)), index_file_bytes).expect("written");
     }
     if let Some(manifest) = &files.manifest {
         fs::write(dir.join("manifest"), manifest).expect("written");
-        sim.disk()
-            .put(default_location().dir.join("manifest"), manifest)
-            .expect("the disk has space");
     }
 }
 
@@ -464,11 +464,10 @@ fn run_damage_case(seed: u64) -> (DamageCase, Vec<(u64, DamageKind)>) {
     let damages: Vec<_> =
         (0..rng.below(4)).map(|_| damage_random_segment(&mut files, &mut rng)).collect();
     let written = batch_states_after_damage(&before, &files, &damages);
-    let dir = tempfile::tempdir().expect("a directory");
-    let path = dir.path().join("partitions").join(PARTITION_ID.to_string());
-    fs::create_dir_all(&path).expect("created");
+    let (_dir, path) = temporary_partition_dir();
     let sim = Sim::new(seed);
-    write_files(&files, &path, &sim);
+    write_files(&files, &path);
+    copy_to_sim_disk(&path, &sim);
     let verified = verdicts(&path);
     assert!(verified.unread.is_empty(), "{verified:?}");
     let (report, read) = sim.run(async {
@@ -575,9 +574,7 @@ fn verify_reports_undamaged_logs_as_clean() {
             sim.run(run_workload(&sim, &mut rng, seed % 25 == 0));
             sim.disk().process_kill(seed);
         }
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("partitions").join(PARTITION_ID.to_string());
-        fs::create_dir_all(&path).expect("created");
+        let (_dir, path) = temporary_partition_dir();
         for file in sim.disk().files() {
             if file.parent() == Some(&*default_location().dir) {
                 let bytes = sim.disk().contents(&file).expect("it is there");
@@ -616,10 +613,8 @@ fn after_a_repair_polls_miss_only_the_offsets_that_the_repair_reported_as_lost()
         for _ in 0..rng.between(1, 3) {
             damage_random_segment(&mut files, &mut rng);
         }
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("partitions").join(PARTITION_ID.to_string());
-        fs::create_dir_all(&path).expect("created");
-        write_files(&files, &path, &Sim::new(seed));
+        let (_dir, path) = temporary_partition_dir();
+        write_files(&files, &path);
         let plan = repair(&path, false).expect("the partition is not locked");
         let done = repair(&path, true).expect("the partition is not locked");
         assert_eq!((plan.needed, &plan.lost), (done.needed, &done.lost), "seed {seed}");
