@@ -5,11 +5,12 @@
 //! expected contents follow from that key.
 
 use bytes::Bytes;
-use corelog::{BatchBuilder, Message, PartitionId};
+use corelog::{BatchBuilder, Message, PartitionId, Records};
 use corelog_format::{
     BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, HeaderValue, UnverifiedBatch,
 };
 use corelog_io::sim::Rng;
+use serde::{Deserialize, Serialize};
 
 /// The default maximum size of a batch. One such batch is enough to trigger a write in the topics
 /// with low write thresholds, and fills a large part of the smallest segment (1 MiB).
@@ -18,7 +19,7 @@ const DEFAULT_MAX_BATCH_BYTES: usize = 300 << 10;
 const MIN_ORIGIN_TIMESTAMP_US: u64 = 1_700_000_000_000_000;
 
 /// Identifies a batch within a partition. The same key always has the same bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BatchKey {
     /// The producer's id.
     pub producer: u32,
@@ -153,6 +154,7 @@ impl BatchGenerator {
         if header != stamped {
             return Err(mismatch(&format!("{key:?} with {stamped:?}"), format!("{header:?}")));
         }
+        // Comparing slices is much faster than the search below.
         if bytes[BATCH_HEADER_LEN..] == generated[BATCH_HEADER_LEN..] {
             return Ok(IdentifiedBatch { key, header });
         }
@@ -163,6 +165,30 @@ impl BatchGenerator {
                 Err(mismatch(&expected, format!("{:#04x}", bytes[at])))
             }
         }
+    }
+}
+
+/// Checks that `records` begin at `from` and match the generated batches, without gaps. Returns the
+/// offset after the last message.
+pub(crate) fn verified_end_offset(
+    generator: BatchGenerator,
+    partition: PartitionId,
+    from: u64,
+    records: &Records,
+) -> Result<u64, String> {
+    let mut next = from;
+    for batch in records.batches() {
+        let batch = batch.map_err(|error| format!("at {next}: {error}"))?;
+        let stored = generator.identify_and_verify(partition, batch.bytes());
+        let header = stored.map_err(|mismatch| format!("at {next}: {mismatch:?}"))?.header;
+        if header.base_offset != next {
+            return Err(format!("served offset {} at {next}", header.base_offset));
+        }
+        next += u64::from(header.message_count);
+    }
+    match next == records.next_offset() {
+        true => Ok(next),
+        false => Err(format!("ended at {next} but reports {}", records.next_offset())),
     }
 }
 

@@ -3,12 +3,14 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::AddAssign;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use corelog::error::{OpenError, PollError};
 use corelog::internal::LockError;
 use corelog::{Ack, Client, Engine, EngineBuilder, Limits, PartitionId, Poll};
+use serde::{Deserialize, Serialize};
 
 use crate::changes::read_snapshot;
 use crate::damage_events;
@@ -40,7 +42,7 @@ pub struct CheckOptions {
 }
 
 /// The statistics of a successful check.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckStats {
     /// The number of batches read after the first startup.
     pub batches_read: u64,
@@ -54,6 +56,16 @@ pub struct CheckStats {
     pub replayed_batches: u64,
 }
 
+impl AddAssign for CheckStats {
+    fn add_assign(&mut self, other: CheckStats) {
+        self.batches_read += other.batches_read;
+        self.partitions_with_recovered_tail += other.partitions_with_recovered_tail;
+        self.truncated_bytes += other.truncated_bytes;
+        self.quarantined_files += other.quarantined_files;
+        self.replayed_batches += other.replayed_batches;
+    }
+}
+
 /// Returns limits small enough for many engines to run on one machine.
 pub fn small_limits() -> Limits {
     Limits {
@@ -63,6 +75,7 @@ pub fn small_limits() -> Limits {
         cache_bytes: 4 << 20,
         lease_bytes: 4 << 20,
         leases: 256,
+        // A single file thread tests that one hung operation does not block the others.
         file_threads: 1,
         ..Limits::default()
     }
@@ -220,7 +233,10 @@ fn check_admin_workload_stream(history: &mut History, client: &Client) -> Result
 }
 
 /// Reads a whole partition and checks it against the history. Returns the number of batches.
-fn check_partition(
+///
+/// # Errors
+/// The first violation.
+pub fn check_partition(
     history: &mut History,
     client: &Client,
     id: PartitionId,

@@ -2,7 +2,7 @@
 //! real file system, bit rot and faulty disks. Each uses only the public API, and checks the
 //! recovered data against the acknowledgements.
 //!
-//! The harnesses share five modules:
+//! The harnesses share six modules:
 //!
 //! | module | purpose |
 //! | --- | --- |
@@ -10,6 +10,7 @@
 //! | [`ledger`] | a log of submissions and acknowledgements, written by a process that may be killed |
 //! | [`history`] | the checker's model and rules; it does not use the engine |
 //! | [`changes`] | a workload that changes topics, stores offsets and deletes segments, and snapshots of the result |
+//! | [`campaign`] | the options, failures and exit statuses of the programs |
 //! | [`checker`] | opens a data directory, reads everything and checks it against a history |
 //!
 //! The harnesses are [`kill`] (process kills), [`power`] (power cuts), [`hostile`] (a faulty disk)
@@ -19,6 +20,7 @@
 #![forbid(unsafe_code)]
 
 pub mod batch_generator;
+pub mod campaign;
 pub mod changes;
 pub mod checker;
 pub mod damage_events;

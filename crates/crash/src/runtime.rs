@@ -11,14 +11,24 @@ const RUNTIME_ENV_VAR: &str = "CORELOG_TEST_RUNTIME";
 
 static CHOSEN_RUNTIME: OnceLock<Runtime> = OnceLock::new();
 
-/// Selects `runtime` for all engines in this process. `None` changes nothing.
-///
-/// # Panics
-///
-/// If a different runtime has already been chosen.
-pub fn set_for_process(runtime: Option<Runtime>) {
-    if let Some(runtime) = runtime {
-        assert_eq!(*CHOSEN_RUNTIME.get_or_init(|| runtime), runtime, "a process has one runtime");
+/// The `--runtime` flag of a program.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub struct RuntimeFlag {
+    /// Runtime: `glommio`, `ring` or `epoll` [default: the engine's default]
+    #[arg(long, global = true)]
+    runtime: Option<Runtime>,
+}
+
+impl RuntimeFlag {
+    /// Selects the runtime for all engines in this process, if the flag was given.
+    ///
+    /// # Panics
+    ///
+    /// If a runtime has already been chosen.
+    pub fn apply(self) {
+        if let Some(runtime) = self.runtime {
+            CHOSEN_RUNTIME.set(runtime).expect("a process has one runtime");
+        }
     }
 }
 

@@ -1,12 +1,13 @@
 //! The engine options that vary between runs, and statistics of journal use.
 
-use std::fmt;
 use std::ops::AddAssign;
 use std::thread;
 use std::time::Duration;
 
 use corelog::{Client, Engine, EngineBuilder};
 use corelog_io::sim::Rng;
+use derive_more::Display;
+use serde::{Deserialize, Serialize};
 
 use crate::batch_generator::BatchGenerator;
 use crate::ledger::Event;
@@ -19,17 +20,14 @@ const AUTOMATIC_JOURNAL_BYTES_MIN: usize = 1 << 20;
 /// How often a process that may be killed reports its journal counters.
 const JOURNAL_STATS_REPORT_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The options that may differ from one life to the next.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::Args)]
+/// The options that may differ from one run to the next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setup {
-    /// Shards of the engine.
-    #[arg(long)]
+    /// The number of shards.
     pub shards: usize,
-    /// Bytes of each journal; none without it.
-    #[arg(long)]
+    /// The size of each journal, or `None` for no journal.
     pub journal_bytes: Option<usize>,
-    /// Open partitions on first use.
-    #[arg(long)]
+    /// Whether partitions are opened on first use.
     pub lazy: bool,
 }
 
@@ -61,14 +59,6 @@ impl Setup {
             None => builder.journal(false),
         }
     }
-
-    /// Returns the command-line arguments that give another process the same setup.
-    pub(crate) fn to_args(self) -> Vec<String> {
-        let mut args = vec![format!("--shards={}", self.shards)];
-        args.extend(self.journal_bytes.map(|bytes| format!("--journal-bytes={bytes}")));
-        args.extend(self.lazy.then(|| "--lazy".to_owned()));
-        args
-    }
 }
 
 /// Returns the batch generator for `seed` in a run with journals. A large batch makes its partition
@@ -79,7 +69,10 @@ pub fn batch_generator_for_journal_runs(seed: u64) -> BatchGenerator {
 }
 
 /// Counters of journal use. If they are zero, the run has not tested the journals.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display(
+    "{journaled_batches} batches journaled in {wraparounds} laps, {replayed_batches} batches replayed"
+)]
 pub struct JournalStats {
     /// The number of batches written to a journal.
     pub journaled_batches: u64,
@@ -115,14 +108,10 @@ impl JournalStats {
         while !should_stop() {
             thread::sleep(JOURNAL_STATS_REPORT_INTERVAL);
             if let Some(now) = JournalStats::current(client).filter(|now| *now != reported) {
-                let batches = now.journaled_batches - reported.journaled_batches;
-                let laps = now.wraparounds.saturating_sub(reported.wraparounds);
-                Event::JournalStatsDelta(JournalStats {
-                    journaled_batches: batches,
-                    wraparounds: laps,
-                    replayed_batches: 0,
-                })
-                .print();
+                let journaled_batches = now.journaled_batches - reported.journaled_batches;
+                let wraparounds = now.wraparounds.saturating_sub(reported.wraparounds);
+                let delta = JournalStats { journaled_batches, wraparounds, replayed_batches: 0 };
+                Event::JournalStatsDelta(delta).print();
                 reported = now;
             }
         }
@@ -134,17 +123,6 @@ impl AddAssign for JournalStats {
         self.journaled_batches += other.journaled_batches;
         self.wraparounds += other.wraparounds;
         self.replayed_batches += other.replayed_batches;
-    }
-}
-
-impl fmt::Display for JournalStats {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let JournalStats {
-            journaled_batches: batches,
-            wraparounds: laps,
-            replayed_batches: replayed,
-        } = self;
-        write!(f, "{batches} batches journaled in {laps} laps, {replayed} batches replayed")
     }
 }
 

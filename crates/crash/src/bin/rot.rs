@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clap::{Parser, Subcommand, ValueEnum};
-use corelog::machine::Runtime;
+use clap::{Parser, Subcommand};
+use corelog_crash::campaign::duration_of_minutes;
 use corelog_crash::rot::{
     Campaign, CampaignStats, CaseFailure, FaultCase, ReferenceDir, WriterExit, write_reference_dir,
 };
-use corelog_crash::runtime;
+use corelog_crash::runtime::{self, RuntimeFlag};
 
 /// Corrupt a data directory, one fault at a time, and verify that the engine reports the corruption
 /// and serves the intact data.
@@ -23,7 +23,7 @@ struct Args {
     dir: Option<PathBuf>,
     /// How the writer of the data exited [default: both]
     #[arg(long)]
-    ending: Option<WriterExitArg>,
+    ending: Option<WriterExit>,
     /// Run this case, as printed in a failure report; repeat for several
     #[arg(long, conflicts_with_all = ["minutes", "every"])]
     case: Vec<String>,
@@ -42,9 +42,8 @@ struct Args {
     /// Rounds of random cases per ending, without --minutes
     #[arg(long, default_value_t = 50)]
     rounds: u64,
-    /// Runtime: `glommio`, `ring` or `epoll` [default: the engine's default]
-    #[arg(long, global = true)]
-    runtime: Option<Runtime>,
+    #[command(flatten)]
+    runtime: RuntimeFlag,
     /// Seed for the random cases
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -57,41 +56,17 @@ struct Args {
 enum ChildCommand {
     /// Write a data directory (used internally)
     #[command(hide = true)]
-    Write { dir: PathBuf, ending: WriterExitArg },
-}
-
-#[derive(Clone, Copy, ValueEnum)]
-enum WriterExitArg {
-    Clean,
-    Killed,
-}
-
-impl WriterExitArg {
-    fn name(self) -> &'static str {
-        match self {
-            WriterExitArg::Clean => "clean",
-            WriterExitArg::Killed => "killed",
-        }
-    }
-}
-
-impl From<WriterExitArg> for WriterExit {
-    fn from(end: WriterExitArg) -> WriterExit {
-        match end {
-            WriterExitArg::Clean => WriterExit::Clean,
-            WriterExitArg::Killed => WriterExit::Killed,
-        }
-    }
+    Write { dir: PathBuf, ending: WriterExit },
 }
 
 type Error = Box<dyn std::error::Error>;
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    runtime::set_for_process(args.runtime);
+    args.runtime.apply();
     let done = match &args.child {
         Some(ChildCommand::Write { dir, ending }) => {
-            write_reference_dir(dir, (*ending).into(), args.journal).map(|()| true)
+            write_reference_dir(dir, *ending, args.journal).map(|()| true)
         }
         None => run_cases_and_check_all_pass(&args),
     };
@@ -108,16 +83,14 @@ fn main() -> ExitCode {
 /// Runs the selected cases. Returns whether all of them passed.
 fn run_cases_and_check_all_pass(args: &Args) -> Result<bool, Error> {
     let dir = args.dir.as_deref().ok_or("--dir is missing")?;
-    let endings =
-        args.ending.map_or(vec![WriterExitArg::Clean, WriterExitArg::Killed], |end| vec![end]);
-    let time_limit =
-        args.minutes.map(|minutes| Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9)));
+    let endings = args.ending.map_or(vec![WriterExit::Clean, WriterExit::Killed], |end| vec![end]);
+    let time_limit = args.minutes.map(duration_of_minutes);
     for end in &endings {
         let scratch = dir.join(end.name());
         let _ = std::fs::remove_dir_all(&scratch);
         std::fs::create_dir_all(&scratch)?;
         let reference =
-            ReferenceDir::create(&scratch, (*end).into(), args.journal, &std::env::current_exe()?)?;
+            ReferenceDir::create(&scratch, *end, args.journal, &std::env::current_exe()?)?;
         let work = scratch.join("work");
         let mut campaign = Campaign::new(&reference, work, args.seed, args.failures)?;
         let begin = Instant::now();
@@ -155,21 +128,15 @@ fn print_progress(summary: CampaignStats, left: usize) {
 }
 
 fn print_summary(
-    end: WriterExitArg,
+    end: WriterExit,
     journal: bool,
     summary: CampaignStats,
     took: Duration,
     failures: &[CaseFailure],
 ) {
-    let CampaignStats {
-        cases,
-        startups,
-        failed_startups,
-        journal_cases,
-        cases_with_journal_gap: gap_cases,
-        cases_with_read_only_partitions: read_only_cases,
-        ..
-    } = summary;
+    let CampaignStats { cases, startups, failed_startups, journal_cases, .. } = summary;
+    let gap_cases = summary.cases_with_journal_gap;
+    let read_only_cases = summary.cases_with_read_only_partitions;
     let ending = end.name();
     let seconds = took.as_secs();
     println!(

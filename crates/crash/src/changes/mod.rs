@@ -6,7 +6,6 @@
 //! | --- | --- |
 //! | `operator` | applies changes to a running engine, and writes a ledger entry before and after each |
 //! | `snapshot` | reads the whole stream from an engine, batch by batch |
-//! | `text_format` | the ledger's text format for changes and snapshots |
 //!
 //! `history/stream_model.rs` defines which states are valid after a crash.
 //!
@@ -15,18 +14,18 @@
 
 mod operator;
 mod snapshot;
-mod text_format;
 
 use std::collections::BTreeMap;
 
 use corelog::consumers::ConsumerKey;
 use corelog::{Ack, PartitionId};
+use serde::{Deserialize, Serialize};
 
 use crate::batch_generator::BatchKey;
+use crate::ledger::{AckVariants, PartitionIdFields};
 
 pub use operator::SimulatedOperator;
 pub use snapshot::read_snapshot;
-pub(crate) use text_format::{format_snapshot, parse_snapshot};
 
 /// The id of the operator's stream.
 pub const ADMIN_WORKLOAD_STREAM_ID: u32 = 1;
@@ -38,7 +37,7 @@ const MAX_PARTITIONS: u32 = 3;
 const CONSUMER_COUNT: u32 = 2;
 
 /// An operation that the operator performs.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminChange {
     /// Creates a topic with the lowest free id.
     CreateTopic {
@@ -85,17 +84,20 @@ pub enum AdminChange {
     /// Stores or deletes a consumer's offset.
     StoreOffset {
         /// The partition that the offset refers to.
+        #[serde(with = "PartitionIdFields")]
         partition: PartitionId,
         /// The consumer's id.
         consumer_id: u32,
         /// The offset to store, or `None` to delete the stored offset.
         offset: Option<u64>,
         /// The requested acknowledgement level.
+        #[serde(with = "AckVariants")]
         level: Ack,
     },
     /// Deletes the oldest sealed segments.
     Trim {
         /// The partition to trim.
+        #[serde(with = "PartitionIdFields")]
         partition: PartitionId,
         /// The maximum number of segments to delete.
         count: u32,
@@ -103,14 +105,14 @@ pub enum AdminChange {
 }
 
 /// The complete state of the operator's stream, as an engine serves it.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamSnapshot {
     /// The topics, by id.
     pub topics: BTreeMap<u32, TopicSnapshot>,
 }
 
 /// The state of a topic in a snapshot.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicSnapshot {
     /// The number from which the topic's name is built.
     pub name_suffix: u64,
@@ -121,7 +123,7 @@ pub struct TopicSnapshot {
 }
 
 /// The state of a partition in a snapshot: its batches and its consumers' stored offsets.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionSnapshot {
     /// The first retained offset.
     pub start_offset: u64,
@@ -134,7 +136,7 @@ pub struct PartitionSnapshot {
 }
 
 /// A batch's key, with its offsets and timestamp in a log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchLocation {
     /// The batch's key.
     pub key: BatchKey,

@@ -21,6 +21,8 @@ use crate::ledger::Event;
 
 const BUSY_RETRY_DELAY: Duration = Duration::from_micros(200);
 const MAX_CONSECUTIVE_APPENDS: u64 = 8;
+/// The number of bytes that the operator may append in one run.
+const APPEND_BYTES_PER_RUN: u64 = 4 << 20;
 /// The operator's producer id, which no other producer uses.
 const OPERATOR_PRODUCER_ID: u32 = 1_000_000;
 
@@ -46,14 +48,12 @@ enum StopReason {
 }
 
 impl<'a> SimulatedOperator<'a> {
-    /// Creates the operator for run `run_number` of a data directory. It appends at most
-    /// `remaining_bytes`.
+    /// Creates the operator for run `run_number` of a data directory.
     #[must_use]
     pub fn new(
         client: &'a Client,
         generator: BatchGenerator,
         run_number: u32,
-        remaining_bytes: u64,
     ) -> SimulatedOperator<'a> {
         let random = Rng::from_words(&[generator.seed(), u64::from(run_number), 0x0be7]);
         SimulatedOperator {
@@ -63,7 +63,7 @@ impl<'a> SimulatedOperator<'a> {
             random,
             batches_submitted: 0,
             topic_names_generated: 0,
-            append_budget_bytes: remaining_bytes,
+            append_budget_bytes: APPEND_BYTES_PER_RUN,
         }
     }
 
@@ -72,19 +72,14 @@ impl<'a> SimulatedOperator<'a> {
     /// # Errors
     /// A description of an invalid response from the engine.
     pub fn run(mut self, should_stop: impl Fn() -> bool) -> Result<(), String> {
-        match self.ensure_stream() {
-            Ok(()) => {}
-            Err(StopReason::EngineClosed) => return Ok(()),
-            Err(StopReason::Violation(what)) => return Err(what),
+        let mut result = self.ensure_stream();
+        while result.is_ok() && !should_stop() {
+            result = self.perform_random_operation();
         }
-        while !should_stop() {
-            match self.perform_random_operation() {
-                Ok(()) => {}
-                Err(StopReason::EngineClosed) => return Ok(()),
-                Err(StopReason::Violation(what)) => return Err(what),
-            }
+        match result {
+            Ok(()) | Err(StopReason::EngineClosed) => Ok(()),
+            Err(StopReason::Violation(what)) => Err(what),
         }
-        Ok(())
     }
 
     /// Creates streams until the operator's stream exists. An interrupted run may have created some
@@ -176,7 +171,7 @@ impl<'a> SimulatedOperator<'a> {
         }
         Event::AdminChangeAcked { change: change.clone(), start_offset_after_trim: 0 }.print();
         self.check_applied(&change)
-            .map_err(|what| StopReason::Violation(format!("after {change}: {what}")))
+            .map_err(|what| StopReason::Violation(format!("after {change:?}: {what}")))
     }
 
     fn request_change(&self, change: &AdminChange) -> Result<(), ChangeError> {
@@ -221,15 +216,14 @@ impl<'a> SimulatedOperator<'a> {
 
     /// Checks that an acknowledged change is visible to later calls.
     fn check_applied(&self, change: &AdminChange) -> Result<(), String> {
+        let id = |topic, partition| PartitionId::new(ADMIN_WORKLOAD_STREAM_ID, topic, partition);
+        let partition_count = |topic| {
+            let info = self.client.catalog().topic(ADMIN_WORKLOAD_STREAM_ID, topic);
+            info.map(|info| info.partitions.len() as u32).ok_or("it does not exist")
+        };
         match *change {
             AdminChange::CreateTopic { topic, .. } | AdminChange::PurgeTopic { topic } => {
-                let info = self
-                    .client
-                    .catalog()
-                    .topic(ADMIN_WORKLOAD_STREAM_ID, topic)
-                    .ok_or("it does not exist")?;
-                for partition in 0..info.partitions.len() as u32 {
-                    let id = PartitionId::new(ADMIN_WORKLOAD_STREAM_ID, topic, partition);
+                for id in (0..partition_count(topic)?).map(|partition| id(topic, partition)) {
                     match self.client.watermarks(id).wait() {
                         Ok(marks) if (marks.start(), marks.appended()) == (0, 0) => {}
                         Err(corelog::error::PollError::Closed) => {}
@@ -239,19 +233,10 @@ impl<'a> SimulatedOperator<'a> {
                 Ok(())
             }
             AdminChange::DeleteTopic { topic } => {
-                let all = (0..MAX_PARTITIONS)
-                    .map(|number| PartitionId::new(ADMIN_WORKLOAD_STREAM_ID, topic, number));
-                all.into_iter().try_for_each(|id| check_not_served(self.client, id))
+                (0..MAX_PARTITIONS).try_for_each(|it| check_not_served(self.client, id(topic, it)))
             }
             AdminChange::RemovePartitions { topic, .. } => {
-                let info = self
-                    .client
-                    .catalog()
-                    .topic(ADMIN_WORKLOAD_STREAM_ID, topic)
-                    .ok_or("it does not exist")?;
-                let gone =
-                    PartitionId::new(ADMIN_WORKLOAD_STREAM_ID, topic, info.partitions.len() as u32);
-                check_not_served(self.client, gone)
+                check_not_served(self.client, id(topic, partition_count(topic)?))
             }
             _ => Ok(()),
         }
@@ -320,7 +305,7 @@ impl<'a> SimulatedOperator<'a> {
                     OffsetError::Unavailable(Unavailable::Closed)
                     | OffsetError::Storage(corelog::internal::storage::OffsetError::Closed),
                 ) => return Err(StopReason::EngineClosed),
-                Err(error) => return Err(StopReason::Violation(format!("{change}: {error}"))),
+                Err(error) => return Err(StopReason::Violation(format!("{change:?}: {error}"))),
             }
         }
         Event::AdminChangeAcked { change, start_offset_after_trim: 0 }.print();
@@ -341,7 +326,7 @@ impl<'a> SimulatedOperator<'a> {
                     ControlError::Unavailable(Unavailable::Closed)
                     | ControlError::Trim(corelog::internal::storage::TrimError::Closed),
                 ) => return Err(StopReason::EngineClosed),
-                Err(error) => return Err(StopReason::Violation(format!("{change}: {error}"))),
+                Err(error) => return Err(StopReason::Violation(format!("{change:?}: {error}"))),
             }
         };
         Event::AdminChangeAcked { change, start_offset_after_trim: start }.print();

@@ -13,24 +13,23 @@ use std::fmt;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corelog::error::PollError;
-use corelog::{Client, Engine, PartitionId};
+use corelog::{Engine, PartitionId};
 use corelog_io::sim::Rng;
 
 use super::faults::{self, FaultPeriod};
-use super::fixture::{builder, create_topics, empty_histories, empty_histories_with_generator};
-use super::traffic::{
-    Traffic, TrafficCounters, TrafficCounts, verify_partition, wait_and_check_drained,
-};
+use super::fixture::{builder, create_topics, empty_histories};
+use super::traffic::{Traffic, TrafficCounts, wait_and_check_drained};
 use super::{FaultResponse, FileRole, FuseDisk};
+use crate::campaign::{Failure, Rounds, recreate_dir};
+use crate::checker::check_partition;
 use crate::damage_events;
 use crate::history::{Crash, History};
 use crate::runtime;
-use crate::setup::{JournalStats, Setup, batch_generator_for_journal_runs};
+use crate::setup::{JournalStats, Setup};
 
 /// How long the traffic may take to resume after the faults end.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,20 +40,15 @@ const ERROR_ADVICE_KEYWORDS: &[&str] = &["retry", "reopen", "again"];
 
 type Histories = Vec<(PartitionId, History)>;
 
-/// The configuration of a fault-injection campaign.
-#[derive(Debug, Clone)]
+/// The options of a fault-injection campaign.
+#[derive(Debug, Clone, clap::Args)]
 pub struct Campaign {
-    /// The directory for the mount point (`point`), the disk's files (`backing`) and the round's
-    /// log (`log`). They are kept after a violation or a hang.
-    pub dir: PathBuf,
-    /// The seed of the first round. It is incremented for each further round.
-    pub seed: u64,
-    /// The maximum number of rounds.
-    pub max_rounds: u64,
-    /// No round begins after this time.
-    pub deadline: Option<Instant>,
-    /// Whether to use journals, and a random [`Setup`] for each run.
-    pub uses_journal: bool,
+    /// Working directory; its `backing`, `point` and `log` are overwritten, and kept after a failure
+    #[arg(long)]
+    dir: PathBuf,
+    /// Which rounds to run.
+    #[command(flatten)]
+    pub rounds: Rounds,
 }
 
 /// The statistics of a campaign.
@@ -86,55 +80,40 @@ pub struct CampaignStats {
     pub faulted_journal_ops: u64,
 }
 
-/// Why a campaign ended early.
-#[derive(Debug, thiserror::Error)]
-#[error("{message}\n{round_log}  rerun this seed (timing will differ): {replay_command}")]
-pub struct CampaignFailure {
-    replay_command: String,
-    message: String,
-    /// The round's log, with one line per step.
-    round_log: String,
-    /// Whether the engine violated a guarantee, as opposed to a failure of the harness.
-    is_violation: bool,
-}
-
 impl Campaign {
-    /// Runs the campaign and returns its statistics.
+    /// Runs the campaign, and adds to `summary`.
     ///
     /// # Errors
-    /// The first [`CampaignFailure`]. The statistics cover the work up to it.
-    pub fn run(&self) -> (CampaignStats, Result<(), CampaignFailure>) {
-        let mut summary = CampaignStats::default();
-        for seed in self.seed.. {
-            let is_late = self.deadline.is_some_and(|until| Instant::now() >= until);
-            if summary.rounds == self.max_rounds || is_late {
-                break;
-            }
-            let dirs = ["backing", "point"].map(|name| self.dir.join(name));
-            let made = dirs.iter().try_for_each(|dir| recreate_dir(dir));
-            let disk = made.and_then(|()| FuseDisk::mount(&dirs[0], &dirs[1]));
-            let disk = match disk {
-                Ok(disk) => disk,
-                Err(error) => {
-                    return (
-                        summary,
-                        Err(CampaignFailure::harness_error(self.replay_command(seed), &error)),
-                    );
-                }
+    /// The first failure.
+    pub fn run(&self, summary: &mut CampaignStats) -> Result<(), Failure> {
+        let Rounds { seed, journal, .. } = self.rounds;
+        if journal {
+            damage_events::install_subscriber();
+        }
+        for seed in self.rounds.numbers(20).map(|number| seed.wrapping_add(number)) {
+            let [backing, point, log] = ["backing", "point", "log"].map(|name| self.dir.join(name));
+            recreate_dir(&backing).and_then(|()| recreate_dir(&point))?;
+            let disk = FuseDisk::mount(&backing, &point);
+            let disk = disk.map_err(|error| Failure::io("mount", &point, error))?;
+            let mut round = Round {
+                disk: &disk,
+                dir: &point,
+                seed,
+                random: Rng::from_words(&[seed, 0x4057]),
+                uses_journal: journal,
+                engine_setup: Setup::without_journal(2),
+                was_opened_during_faults: false,
+                step_log: fs::File::create(&log)
+                    .map_err(|error| Failure::io("make", &log, error))?,
+                injected_error_messages: BTreeSet::new(),
             };
-            let log = self.dir.join("log");
-            let mut round = match Round::new(&disk, &dirs[1], &log, seed, self.uses_journal) {
-                Ok(round) => round,
-                Err(error) => {
-                    return (
-                        summary,
-                        Err(CampaignFailure::harness_error(self.replay_command(seed), &error)),
-                    );
-                }
-            };
+            let replay = format!(
+                "corelog-hostile --dir DIR --seed {seed} --rounds 1{} {}",
+                if journal { " --journal" } else { "" },
+                runtime::command_line_flag()
+            );
             let watch = disk.start_watchdog(ROUND_TIMEOUT, format!("the round of seed {seed}"));
-            let replay_command = self.replay_command(seed);
-            let done = round.run(&replay_command, &mut summary);
+            let done = round.run(&replay, summary);
             drop(watch);
             for (rule, hits) in disk.hits_per_rule() {
                 summary.faulted_file_ops += hits;
@@ -142,36 +121,13 @@ impl Campaign {
                     if rule.kind == Some(FileRole::Journal) { hits } else { 0 };
             }
             if let Err(message) = done {
-                let log = fs::read_to_string(&log).unwrap_or_default();
-                return (
-                    summary,
-                    Err(CampaignFailure {
-                        replay_command,
-                        message,
-                        round_log: log,
-                        is_violation: true,
-                    }),
-                );
+                let steps = fs::read_to_string(&log).unwrap_or_default();
+                let rerun = format!("rerun this seed (timing will differ): {replay}");
+                return Err(Failure::Violation(format!("{message}\n{steps}  {rerun}")));
             }
             summary.rounds += 1;
         }
-        (summary, Ok(()))
-    }
-
-    fn replay_command(&self, seed: u64) -> String {
-        let journal = if self.uses_journal { " --journal" } else { "" };
-        format!(
-            "corelog-hostile --dir DIR --seed {seed} --rounds 1{journal} {}",
-            runtime::command_line_flag()
-        )
-    }
-}
-
-/// Creates `dir` empty, removing any previous contents.
-fn recreate_dir(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => fs::create_dir_all(dir),
+        Ok(())
     }
 }
 
@@ -192,77 +148,48 @@ struct Round<'a> {
     injected_error_messages: BTreeSet<String>,
 }
 
-impl<'a> Round<'a> {
-    fn new(
-        disk: &'a FuseDisk,
-        dir: &'a Path,
-        log: &Path,
-        seed: u64,
-        journal: bool,
-    ) -> io::Result<Round<'a>> {
-        let random = Rng::from_words(&[seed, 0x4057]);
-        let log = fs::File::create(log)?;
-        let setup = Setup::without_journal(2);
-        Ok(Round {
-            disk,
-            dir,
-            seed,
-            random,
-            uses_journal: journal,
-            engine_setup: setup,
-            was_opened_during_faults: false,
-            step_log: log,
-            injected_error_messages: BTreeSet::new(),
-        })
-    }
-
+impl Round<'_> {
     fn run(&mut self, replay: &str, summary: &mut CampaignStats) -> Result<(), String> {
-        let mut partition_histories = match self.uses_journal {
-            true => {
-                empty_histories_with_generator(batch_generator_for_journal_runs(self.seed), replay)
-            }
-            false => empty_histories(self.seed, replay),
-        };
+        let mut histories = empty_histories(self.seed, self.uses_journal, replay);
         for run_number in 0..self.random.between(1, 3) as u32 {
-            partition_histories =
-                self.run_engine_under_faults(run_number, partition_histories, summary)?;
+            histories = self.run_engine_under_faults(run_number, histories, summary)?;
         }
         // The last run has no faults, so everything in it must succeed.
-        let engine = self.open_engine(false, &partition_histories, summary)?;
-        self.verify_recovery(&engine, &mut partition_histories)?;
+        let engine = self.open_engine(false, &histories, summary)?;
+        self.verify_recovery(&engine, &mut histories)?;
         engine.close_blocking().map_err(|error| format!("the last close: {error}"))
     }
 
     fn run_engine_under_faults(
         &mut self,
         run_number: u32,
-        mut partition_histories: Histories,
+        mut histories: Histories,
         summary: &mut CampaignStats,
     ) -> Result<Histories, String> {
         self.write_to_step_log(format!("life {run_number}"));
         let with_faults = run_number > 0 && self.random.once_in(2);
-        let engine = self.open_engine(with_faults, &partition_histories, summary)?;
+        let engine = self.open_engine(with_faults, &histories, summary)?;
         let client = engine.client();
         create_topics(&client).map_err(|error| format!("topics on a healthy disk: {error}"))?;
-        self.verify_recovery(&engine, &mut partition_histories)?;
-        let running = RunningTraffic::start(&client, run_number, partition_histories);
-        let mut done = running.wait_for_progress(&running.counts());
+        self.verify_recovery(&engine, &mut histories)?;
+        let traffic = Traffic::start(&client, run_number, histories);
+        let mut done = wait_for_progress(&traffic);
         for _ in 0..self.random.between(2, 6) {
             if done.is_ok() {
                 let period = self.random_faults();
-                done = self.run_fault_period(&running, &period);
+                done = self.run_fault_period(&traffic, &period);
                 summary.fault_periods += 1;
             }
         }
-        running.traffic.allow_reopen(true);
-        for (counts, (_, counters)) in running.counts().iter().zip(&running.counters) {
-            summary.add(counts);
-            done = done.and_then(|()| self.check_error_messages(&counters.error_messages()));
+        traffic.allow_reopen(true);
+        for (id, counts) in traffic.counts() {
+            summary.add(&counts);
+            done = done.and_then(|()| self.check_error_messages(&traffic.error_messages(id)));
         }
         // Report a violation from the worker threads before the error in `done`. A worker exits
         // when it finds a violation, which then also shows up as a lack of progress.
-        let stopped = running.traffic.stop();
-        let partition_histories = stopped.map_err(|violation| violation.to_string())?;
+        let stopped = traffic.stop();
+        let histories = stopped.map_err(|violation| violation.to_string())?;
         done?;
         let stats = client.stats().wait().map_err(|error| format!("stats: {error}"))?;
         if let Some(panic) = stats.panic {
@@ -271,7 +198,7 @@ impl<'a> Round<'a> {
         summary.journal += JournalStats::current(&client).unwrap_or_default();
         drop(client);
         self.close_engine(engine, summary)?;
-        Ok(partition_histories)
+        Ok(histories)
     }
 
     fn random_faults(&mut self) -> FaultPeriod {
@@ -282,17 +209,13 @@ impl<'a> Round<'a> {
     }
 
     /// Injects faults for a while, then waits until all traffic has resumed.
-    fn run_fault_period(
-        &mut self,
-        running: &RunningTraffic,
-        period: &FaultPeriod,
-    ) -> Result<(), String> {
+    fn run_fault_period(&mut self, traffic: &Traffic, period: &FaultPeriod) -> Result<(), String> {
         self.inject(period);
-        running.traffic.allow_reopen(period.allows_partition_reopen);
+        traffic.allow_reopen(period.allows_partition_reopen);
         thread::sleep(period.duration);
         self.disk.clear_faults();
-        running.traffic.allow_reopen(true);
-        running.wait_for_progress(&running.counts())
+        traffic.allow_reopen(true);
+        wait_for_progress(traffic)
     }
 
     fn inject(&mut self, period: &FaultPeriod) {
@@ -350,11 +273,7 @@ impl<'a> Round<'a> {
                 Ok(engine) => return Ok(counted(engine, summary)),
                 Err(error) => {
                     let text = error.to_string();
-                    let named = self
-                        .injected_error_messages
-                        .iter()
-                        .any(|known| text.contains(known.as_str()));
-                    if !named {
+                    if !self.names_injected_error(&text) {
                         return Err(format!("startup error during faults: {text}"));
                     }
                     summary.failed_startups += 1;
@@ -367,11 +286,7 @@ impl<'a> Round<'a> {
 
     /// Reopens the partitions that faults left closed or read-only, then checks that all guaranteed
     /// data is present.
-    fn verify_recovery(
-        &self,
-        engine: &Engine,
-        partition_histories: &mut Histories,
-    ) -> Result<(), String> {
+    fn verify_recovery(&self, engine: &Engine, histories: &mut Histories) -> Result<(), String> {
         let client = engine.client();
         let drained = |id| {
             wait_and_check_drained(&client, id)
@@ -397,9 +312,8 @@ impl<'a> Round<'a> {
             }
         }
         // A lazy startup does not report which partitions failed to open, so query each one.
-        for (id, _) in partition_histories
-            .iter()
-            .filter(|_| self.engine_setup.lazy && self.was_opened_during_faults)
+        for (id, _) in
+            histories.iter().filter(|_| self.engine_setup.lazy && self.was_opened_during_faults)
         {
             let has_failed =
                 matches!(client.watermarks(*id).wait(), Err(PollError::PartitionFailed(_)));
@@ -407,9 +321,9 @@ impl<'a> Round<'a> {
                 reopen(*id)?;
             }
         }
-        for (id, history) in partition_histories {
+        for (id, history) in histories {
             history.record_crash(Crash::Kill);
-            verify_partition(history, &client, *id).map_err(|violation| violation.to_string())?;
+            check_partition(history, &client, *id).map_err(|violation| violation.to_string())?;
         }
         let damaged = |event| Err(format!("corruption after a transient fault: {event}"));
         damage_events::take_first_report().map_or(Ok(()), damaged)
@@ -440,13 +354,15 @@ impl<'a> Round<'a> {
         })
     }
 
+    fn names_injected_error(&self, text: &str) -> bool {
+        self.injected_error_messages.iter().any(|known| text.contains(known.as_str()))
+    }
+
     /// Checks that each message names an injected error or an overload, and suggests a remedy.
     fn check_error_messages(&self, messages: &[String]) -> Result<(), String> {
         for text in messages {
-            let is_named =
-                self.injected_error_messages.iter().any(|known| text.contains(known.as_str()));
             let is_busy = text.contains("too much is in flight");
-            if !(is_named || is_busy)
+            if !(self.names_injected_error(text) || is_busy)
                 || !ERROR_ADVICE_KEYWORDS.iter().any(|action| text.contains(action))
             {
                 return Err(format!("an error without a cause and a remedy: {text}"));
@@ -456,46 +372,11 @@ impl<'a> Round<'a> {
     }
 }
 
-/// The traffic of a running engine, with each partition's counters.
-struct RunningTraffic {
-    traffic: Traffic,
-    counters: Vec<(PartitionId, Arc<TrafficCounters>)>,
-}
-
-impl RunningTraffic {
-    fn start(client: &Client, run_number: u32, partition_histories: Histories) -> RunningTraffic {
-        let traffic = Traffic::start(client, run_number, partition_histories);
-        let counters = traffic.counters();
-        RunningTraffic { traffic, counters }
-    }
-
-    fn counts(&self) -> Vec<TrafficCounts> {
-        self.counters.iter().map(|(_, counters)| counters.counts()).collect()
-    }
-
-    /// Waits until every partition has served polls and acknowledged appends of all levels since
-    /// the `baseline` counts were taken.
-    fn wait_for_progress(&self, baseline: &[TrafficCounts]) -> Result<(), String> {
-        let deadline = Instant::now() + PROGRESS_TIMEOUT;
-        loop {
-            let now = self.counts();
-            let new = now.iter().zip(baseline).map(|(now, then)| now.since(then));
-            let pairs = self.counters.iter().zip(new);
-            let stalled: Vec<String> = pairs
-                .filter(|(_, new)| !new.shows_progress(2))
-                .map(|((id, counters), new)| {
-                    format!("{id}: {new:?} {:?}", counters.error_messages())
-                })
-                .collect();
-            if stalled.is_empty() {
-                return Ok(());
-            }
-            if Instant::now() > deadline || !self.traffic.are_all_threads_running() {
-                return Err(format!("no progress after the faults ended:\n{}", stalled.join("\n")));
-            }
-            thread::sleep(Duration::from_millis(1));
-        }
-    }
+/// Waits until every partition has again served polls and acknowledged appends of all levels.
+fn wait_for_progress(traffic: &Traffic) -> Result<(), String> {
+    traffic
+        .wait_for_counts(&traffic.counts(), PROGRESS_TIMEOUT, |_, new| new.shows_progress(2))
+        .map_err(|stalled| format!("no progress after the faults ended:\n{stalled}"))
 }
 
 impl CampaignStats {
@@ -511,52 +392,23 @@ impl CampaignStats {
 
 impl fmt::Display for CampaignStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CampaignStats {
-            rounds,
-            fault_periods,
-            startups_and_shutdowns_under_faults: faulty_startups_and_shutdowns,
-            faulted_file_ops: affected_ops,
-            acked_appends: acked,
-            ..
-        } = self;
-        let CampaignStats {
-            rejected_appends: refused,
-            poisoned_appends: poisoned,
-            reopened_partitions: reopened,
-            poll_errors,
-            failed_startups,
-            ..
-        } = self;
+        let Self { rounds, fault_periods, faulted_file_ops, poll_errors, failed_startups, .. } =
+            self;
+        let Self { acked_appends, rejected_appends, poisoned_appends, reopened_partitions, .. } =
+            self;
+        let under_faults = self.startups_and_shutdowns_under_faults;
         write!(
             f,
-            "{rounds} rounds, {fault_periods} fault periods and {faulty_startups_and_shutdowns} startups and"
+            "{rounds} rounds, {fault_periods} fault periods and {under_faults} startups and shutdowns \
+             during faults, {faulted_file_ops} operations affected\n  {acked_appends} appends \
+             acknowledged, {rejected_appends} rejected, {poisoned_appends} poisoned; \
+             {reopened_partitions} partitions reopened, {poll_errors} polls failed, \
+             {failed_startups} startups failed"
         )?;
-        writeln!(f, " shutdowns during faults, {affected_ops} operations affected")?;
-        write!(f, "  {acked} appends acknowledged, {refused} rejected, {poisoned} poisoned;")?;
-        write!(
-            f,
-            " {reopened} partitions reopened, {poll_errors} polls failed, {failed_startups}"
-        )?;
-        f.write_str(" startups failed")?;
         if self.journal != JournalStats::default() {
-            write!(
-                f,
-                "\n  {}, {} journal operations affected",
-                self.journal, self.faulted_journal_ops
-            )?;
+            let faulted_ops = self.faulted_journal_ops;
+            write!(f, "\n  {}, {faulted_ops} journal operations affected", self.journal)?;
         }
         Ok(())
-    }
-}
-
-impl CampaignFailure {
-    fn harness_error(replay_command: String, error: &io::Error) -> CampaignFailure {
-        let message = format!("test harness failed: {error}");
-        CampaignFailure { replay_command, message, round_log: String::new(), is_violation: false }
-    }
-
-    /// Whether the engine violated a guarantee, as opposed to a failure of the harness.
-    pub fn is_violation(&self) -> bool {
-        self.is_violation
     }
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use corelog_io::sim::Rng;
 
+use super::AffectedOccurrences::{Always, From, Nth};
 use super::fixture::PARTITIONS_PER_TOPIC;
-use super::{AffectedOccurrences, FaultResponse, FileRole, Op, Rule};
+use super::{FaultResponse, FileRole, Op, Rule};
 
 /// A set of fault rules that are active together for some time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,12 +92,7 @@ pub(super) fn random_workload_faults_with_journal(random: &mut Rng) -> FaultPeri
         }
         _ => return period,
     };
-    let when = random.pick(&[
-        AffectedOccurrences::Always,
-        AffectedOccurrences::Always,
-        AffectedOccurrences::Nth(3),
-        AffectedOccurrences::From(5),
-    ]);
+    let when = random.pick(&[Always, Always, Nth(3), From(5)]);
     period.rules[0] = Rule::new(op, FileRole::Journal, answer).when(when);
     period
 }
@@ -130,7 +126,6 @@ pub(super) fn random_workload_faults(random: &mut Rng) -> FaultPeriod {
     let duration = Duration::from_millis(random.pick(&[1, 10, 50, 200, 500, 1_500]));
     // Do not reopen partitions while faults make files unreadable: recovery would treat the
     // unreadable data as damaged and continue the log after it, leaving an offset gap.
-    let hides_data = |rule: &Rule| matches!(rule.op, Op::Read | Op::Open | Op::List | Op::Lookup);
     let allows_reopen = random.once_in(2) && !rules.iter().any(hides_data);
     FaultPeriod { rules, duration, allows_partition_reopen: allows_reopen }
 }
@@ -141,13 +136,15 @@ pub(super) fn random_startup_faults(random: &mut Rng) -> FaultPeriod {
     loop {
         let mut period = random_workload_faults(random);
         let waits = |rule: &Rule| matches!(rule.fault, FaultResponse::Held { .. });
-        let hides_data =
-            |rule: &Rule| matches!(rule.op, Op::Read | Op::Open | Op::List | Op::Lookup);
         period.rules.retain(|rule| !waits(rule) && !hides_data(rule));
         if !period.rules.is_empty() {
             return period;
         }
     }
+}
+
+fn hides_data(rule: &Rule) -> bool {
+    matches!(rule.op, Op::Read | Op::Open | Op::List | Op::Lookup)
 }
 
 fn random_rule(random: &mut Rng) -> Rule {
@@ -172,9 +169,9 @@ fn random_rule(random: &mut Rng) -> Rule {
         kind => Rule::new(op, kind, answer),
     };
     let rule = rule.when(match random.below(4) {
-        0 | 1 => AffectedOccurrences::Always,
-        2 => AffectedOccurrences::Nth(random.below(20)),
-        _ => AffectedOccurrences::From(random.below(20)),
+        0 | 1 => Always,
+        2 => Nth(random.below(20)),
+        _ => From(random.below(20)),
     });
     match !random.once_in(4) {
         true => rule.in_partition(random.below(u64::from(PARTITIONS_PER_TOPIC)) as u32),

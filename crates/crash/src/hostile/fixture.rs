@@ -4,10 +4,12 @@
 use std::path::Path;
 
 use corelog::error::ChangeError;
-use corelog::{Client, Engine, EngineBuilder, Limits, PartitionId, TopicConfig};
+use corelog::{Client, EngineBuilder, PartitionId, TopicConfig};
 
 use crate::batch_generator::BatchGenerator;
+use crate::checker::small_engine_builder;
 use crate::history::History;
+use crate::setup::batch_generator_for_journal_runs;
 
 /// The number of partitions per topic. The first and the third belong to the same shard.
 pub const PARTITIONS_PER_TOPIC: u32 = 3;
@@ -16,38 +18,19 @@ pub const NO_FSYNC_TOPIC: u32 = 0;
 /// The id of the topic with `enforce_fsync`.
 pub const FSYNC_TOPIC: u32 = 1;
 
-/// Returns limits small enough for many engines to run on one machine.
-#[must_use]
-pub fn small_limits() -> Limits {
-    // Use a single file thread, to test that one hung operation does not block the others.
-    Limits { file_threads: 1, ..crate::checker::small_limits() }
-}
-
 /// Returns a builder for an engine with two shards.
 pub fn builder(dir: &Path) -> EngineBuilder {
-    let builder = Engine::builder(dir).runtime(crate::runtime::chosen());
     // The scenarios decide when a partition is reopened.
-    builder
-        .shards(2)
-        .reopen_automatically(false)
-        .pin(false)
-        .huge_pages(false)
-        .limits(small_limits())
+    small_engine_builder(dir, 2).reopen_automatically(false)
 }
 
 /// Returns an empty history for each partition.
 #[must_use]
-pub fn empty_histories(seed: u64, replay: &str) -> Vec<(PartitionId, History)> {
-    empty_histories_with_generator(
-        BatchGenerator::new(seed).with_max_batch_bytes(100 << 10),
-        replay,
-    )
-}
-
-pub(super) fn empty_histories_with_generator(
-    generator: BatchGenerator,
-    replay: &str,
-) -> Vec<(PartitionId, History)> {
+pub fn empty_histories(seed: u64, journal: bool, replay: &str) -> Vec<(PartitionId, History)> {
+    let generator = match journal {
+        true => batch_generator_for_journal_runs(seed),
+        false => BatchGenerator::new(seed).with_max_batch_bytes(100 << 10),
+    };
     let mut histories = Vec::new();
     for topic in [NO_FSYNC_TOPIC, FSYNC_TOPIC] {
         for partition in 0..PARTITIONS_PER_TOPIC {

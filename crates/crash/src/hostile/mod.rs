@@ -12,12 +12,9 @@ mod faults;
 mod fixture;
 mod traffic;
 
-pub use campaign::{Campaign, CampaignFailure, CampaignStats};
-pub use corelog_testkit::fuse::{
-    AffectedOccurrences, FaultResponse, FileRole, FuseDisk, Op, Rule, WatchdogGuard,
-};
+pub use campaign::{Campaign, CampaignStats};
+pub use corelog_testkit::fuse::{AffectedOccurrences, FaultResponse, FileRole, FuseDisk, Op, Rule};
 pub use fixture::{
     FSYNC_TOPIC, NO_FSYNC_TOPIC, PARTITIONS_PER_TOPIC, builder, create_topics, empty_histories,
-    small_limits,
 };
-pub use traffic::{Traffic, TrafficCounters, TrafficCounts, verify_partition};
+pub use traffic::{Traffic, TrafficCounts};

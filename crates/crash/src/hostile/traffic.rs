@@ -2,7 +2,7 @@
 //! and count every response, so that a test can wait for the outcome that it expects.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -10,8 +10,10 @@ use std::time::{Duration, Instant};
 use corelog::calls::Call;
 use corelog::error::{AppendError, PollError, storage};
 use corelog::{Ack, Appended, Client, PartitionId, Poll};
+use corelog_testkit::wait::poll_with_timeout;
 
-use crate::batch_generator::{BatchGenerator, BatchKey};
+use crate::batch_generator::{BatchGenerator, BatchKey, verified_end_offset};
+use crate::checker::check_partition;
 use crate::history::{Crash, History, Violation};
 use crate::ledger::Event;
 
@@ -25,20 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(2);
 /// engine to retry the drain afterwards.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The live counters and error messages of one partition's producer and consumer.
-#[derive(Debug, Default)]
-pub struct TrafficCounters {
-    acked_by_level: [AtomicU64; 3],
-    rejected_appends: AtomicU64,
-    poisoned_appends: AtomicU64,
-    partition_reopens: AtomicU64,
-    replayed_batches: AtomicU64,
-    nonempty_polls: AtomicU64,
-    poll_errors: AtomicU64,
-    error_messages: Mutex<Vec<String>>,
-}
-
-/// A snapshot of one partition's traffic counters.
+/// The counts of one partition's traffic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TrafficCounts {
     /// Appends that were acknowledged, by level.
@@ -59,8 +48,7 @@ pub struct TrafficCounts {
 
 impl TrafficCounts {
     /// Returns the increase of each count since `baseline`.
-    #[must_use]
-    pub fn since(&self, baseline: &TrafficCounts) -> TrafficCounts {
+    fn since(&self, baseline: &TrafficCounts) -> TrafficCounts {
         TrafficCounts {
             acked: [0, 1, 2].map(|level: usize| self.acked[level] - baseline.acked[level]),
             refused: self.refused - baseline.refused,
@@ -80,40 +68,6 @@ impl TrafficCounts {
     }
 }
 
-impl TrafficCounters {
-    /// Returns the current counts.
-    pub fn counts(&self) -> TrafficCounts {
-        let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        TrafficCounts {
-            acked: [0, 1, 2].map(|level: usize| of(&self.acked_by_level[level])),
-            refused: of(&self.rejected_appends),
-            poisoned: of(&self.poisoned_appends),
-            reopened: of(&self.partition_reopens),
-            replayed: of(&self.replayed_batches),
-            polls: of(&self.nonempty_polls),
-            poll_errors: of(&self.poll_errors),
-        }
-    }
-
-    /// Returns the distinct error messages seen so far. Messages that differ only in their numbers
-    /// count as one.
-    pub fn error_messages(&self) -> Vec<String> {
-        lock_ignoring_poison(&self.error_messages).clone()
-    }
-
-    fn record_error_message(&self, text: String) {
-        let mut messages = lock_ignoring_poison(&self.error_messages);
-        let kind = |text: &str| text.chars().filter(|c| !c.is_ascii_digit()).collect::<String>();
-        if messages.len() < 16 && messages.iter().all(|known| kind(known) != kind(&text)) {
-            messages.push(text);
-        }
-    }
-}
-
-fn increment(counter: &AtomicU64) {
-    counter.fetch_add(1, Ordering::Relaxed);
-}
-
 fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -123,7 +77,8 @@ struct PartitionTrafficState {
     client: Client,
     id: PartitionId,
     generator: BatchGenerator,
-    counters: Arc<TrafficCounters>,
+    counts: Mutex<TrafficCounts>,
+    error_messages: Mutex<Vec<String>>,
     history: Mutex<History>,
     /// Whether the producer may reopen the partition if it is poisoned.
     is_reopen_allowed: Arc<AtomicBool>,
@@ -155,7 +110,8 @@ impl Traffic {
                 client: client.clone(),
                 id,
                 generator: history.generator(),
-                counters: Arc::default(),
+                counts: Mutex::default(),
+                error_messages: Mutex::default(),
                 history: Mutex::new(history),
                 is_reopen_allowed: Arc::clone(&is_reopen_allowed),
                 should_stop: Arc::clone(&should_stop),
@@ -172,21 +128,46 @@ impl Traffic {
         Traffic { partition_states: workers, threads, is_reopen_allowed, should_stop }
     }
 
-    /// Returns each partition's counters.
+    /// Returns each partition's current counts.
     #[must_use]
-    pub fn counters(&self) -> Vec<(PartitionId, Arc<TrafficCounters>)> {
-        self.partition_states.iter().map(|pair| (pair.id, Arc::clone(&pair.counters))).collect()
+    pub fn counts(&self) -> Vec<(PartitionId, TrafficCounts)> {
+        self.partition_states.iter().map(|state| (state.id, *state.counts())).collect()
+    }
+
+    /// Returns the distinct error messages that a partition has seen so far. Messages that differ only
+    /// in their numbers count as one.
+    #[must_use]
+    pub fn error_messages(&self, id: PartitionId) -> Vec<String> {
+        let states = self.partition_states.iter().filter(|state| state.id == id);
+        states.flat_map(|state| lock_ignoring_poison(&state.error_messages).clone()).collect()
+    }
+
+    /// Waits until `reached` is true for every partition, given its id and the increase of its counts
+    /// since `baseline`.
+    ///
+    /// # Errors
+    /// The partitions for which it is not, after `timeout` or once a thread has detected a violation.
+    pub fn wait_for_counts(
+        &self,
+        baseline: &[(PartitionId, TrafficCounts)],
+        timeout: Duration,
+        reached: impl Fn(PartitionId, &TrafficCounts) -> bool,
+    ) -> Result<(), String> {
+        let stalled = || -> Vec<_> {
+            let pairs = self.counts().into_iter().zip(baseline);
+            let new = pairs.map(|((id, now), (_, then))| (id, now.since(then)));
+            let describe = |(id, new)| format!("{id}: {new:?} {:?}", self.error_messages(id));
+            new.filter(|(id, new)| !reached(*id, new)).map(describe).collect()
+        };
+        let (Ok(stalled) | Err(stalled)) = poll_with_timeout(timeout, stalled, |stalled| {
+            stalled.is_empty() || self.threads.iter().any(JoinHandle::is_finished)
+        });
+        if stalled.is_empty() { Ok(()) } else { Err(stalled.join("\n")) }
     }
 
     /// Sets whether producers reopen poisoned partitions.
     pub fn allow_reopen(&self, is_allowed: bool) {
         self.is_reopen_allowed.store(is_allowed, Ordering::Relaxed);
-    }
-
-    /// Whether all threads are still running. A thread exits early when it detects a violation.
-    #[must_use]
-    pub fn are_all_threads_running(&self) -> bool {
-        self.threads.iter().all(|thread| !thread.is_finished())
     }
 
     /// Stops the traffic, waits for all outstanding responses, and returns the histories.
@@ -220,6 +201,18 @@ struct PendingAppend {
 }
 
 impl PartitionTrafficState {
+    fn counts(&self) -> MutexGuard<'_, TrafficCounts> {
+        lock_ignoring_poison(&self.counts)
+    }
+
+    fn record_error_message(&self, text: String) {
+        let mut messages = lock_ignoring_poison(&self.error_messages);
+        let kind = |text: &str| text.chars().filter(|c| !c.is_ascii_digit()).collect::<String>();
+        if messages.len() < 16 && messages.iter().all(|known| kind(known) != kind(&text)) {
+            messages.push(text);
+        }
+    }
+
     fn is_stopping(&self) -> bool {
         self.should_stop.load(Ordering::Relaxed)
     }
@@ -258,35 +251,27 @@ impl PartitionTrafficState {
 
     fn submit_append(&self, run_number: u32, nth: u32) -> Result<PendingAppend, Violation> {
         let key = BatchKey::new(0, run_number, nth);
-        let level_index = nth as usize % ACK_LEVELS.len();
-        self.record_event(&Event::AppendSubmitted {
-            partition: self.id,
-            key,
-            level: ACK_LEVELS[level_index],
-        })?;
-        let batch = self.generator.batch(self.id, key);
-        Ok(PendingAppend {
-            key,
-            ack_level_index: level_index,
-            call: self.client.append(self.id, batch, ACK_LEVELS[level_index]),
-        })
+        let ack_level_index = nth as usize % ACK_LEVELS.len();
+        let level = ACK_LEVELS[ack_level_index];
+        self.record_event(&Event::AppendSubmitted { partition: self.id, key, level })?;
+        let call = self.client.append(self.id, self.generator.batch(self.id, key), level);
+        Ok(PendingAppend { key, ack_level_index, call })
     }
 
     /// Waits for an append's response and records it. Returns whether the partition is poisoned.
     fn await_append_and_check_poisoned(&self, pending: PendingAppend) -> Result<bool, Violation> {
         let partition = self.id;
         let key = pending.key;
-        let counters = &self.counters;
         let error = match pending.call.wait() {
             Ok(appended) => {
                 let level = ACK_LEVELS[pending.ack_level_index];
                 self.record_event(&Event::AppendAcked { partition, key, level, appended })?;
-                increment(&counters.acked_by_level[pending.ack_level_index]);
+                self.counts().acked[pending.ack_level_index] += 1;
                 return Ok(false);
             }
             Err(error) => error,
         };
-        counters.record_error_message(error.to_string());
+        self.record_error_message(error.to_string());
         match error {
             AppendError::Busy
             | AppendError::Storage(
@@ -296,13 +281,13 @@ impl PartitionTrafficState {
                 | storage::AppendError::Offsets(_),
             ) => {
                 self.record_event(&Event::Refused { partition, key })?;
-                increment(&counters.rejected_appends);
+                self.counts().refused += 1;
                 thread::sleep(RETRY_DELAY);
                 Ok(false)
             }
             AppendError::Storage(storage::AppendError::Poisoned(_)) => {
                 self.record_event(&Event::AppendOutcomeUnknown { partition, key })?;
-                increment(&counters.poisoned_appends);
+                self.counts().poisoned += 1;
                 Ok(true)
             }
             other => Err(self.violation("a response of the right kind", other)),
@@ -314,9 +299,7 @@ impl PartitionTrafficState {
     fn try_reopen_and_verify(&self) -> Result<bool, Violation> {
         match self.client.reopen_partition(self.id).wait() {
             Ok(report) if report.damage.is_empty() => {
-                self.counters
-                    .replayed_batches
-                    .fetch_add(report.replayed_batches, Ordering::Relaxed);
+                self.counts().replayed += report.replayed_batches;
                 if report.replayed_batches > 0 && (report.unsynced || report.read_only) {
                     let drained = wait_and_check_drained(&self.client, self.id);
                     if !drained.map_err(|error| self.violation("a drain that ends", error))? {
@@ -326,15 +309,15 @@ impl PartitionTrafficState {
                 }
                 let mut history = lock_ignoring_poison(&self.history);
                 history.record_crash(Crash::Kill);
-                verify_partition(&mut history, &self.client, self.id)?;
-                increment(&self.counters.partition_reopens);
+                check_partition(&mut history, &self.client, self.id)?;
+                self.counts().reopened += 1;
                 Ok(true)
             }
             Ok(report) => {
                 Err(self.violation("no corruption after a transient fault", format!("{report:?}")))
             }
             Err(error) => {
-                self.counters.record_error_message(error.to_string());
+                self.record_error_message(error.to_string());
                 thread::sleep(RETRY_DELAY);
                 Ok(false)
             }
@@ -351,29 +334,19 @@ impl PartitionTrafficState {
                     thread::sleep(RETRY_DELAY);
                 }
                 Ok(records) => {
-                    for batch in records.batches() {
-                        let batch =
-                            batch.map_err(|error| self.violation("whole batches", error))?;
-                        let stored = self.generator.identify_and_verify(self.id, batch.bytes());
-                        let stored = stored.map_err(|mismatch| {
-                            self.violation(&mismatch.expected, &mismatch.found)
-                        })?;
-                        if stored.header.base_offset != next {
-                            let found = format!("{stored:?}");
-                            return Err(self.violation(&format!("offset {next}"), found));
-                        }
-                        next += u64::from(stored.header.message_count);
-                    }
+                    next = verified_end_offset(self.generator, self.id, next, &records).map_err(
+                        |what| self.violation("the submitted batches, without gaps", what),
+                    )?;
                     self.record_event(&Event::PollServed { partition: self.id, end_offset: next })?;
-                    increment(&self.counters.nonempty_polls);
+                    self.counts().polls += 1;
                 }
                 Err(
                     error @ PollError::Storage(
                         storage::PollError::Io(_) | storage::PollError::Unreadable { .. },
                     ),
                 ) => {
-                    self.counters.record_error_message(error.to_string());
-                    increment(&self.counters.poll_errors);
+                    self.record_error_message(error.to_string());
+                    self.counts().poll_errors += 1;
                     thread::sleep(RETRY_DELAY);
                 }
                 // The partition is busy or being reopened, or reopening it has failed.
@@ -402,37 +375,6 @@ pub(super) fn wait_and_check_drained(
             Err(AppendError::Storage(storage::AppendError::Poisoned(_))) => return Ok(false),
             Err(error) if Instant::now() > deadline => return Err(error),
             Err(_) => thread::sleep(RETRY_DELAY),
-        }
-    }
-}
-
-/// Reads the whole partition after it has been opened, and checks it against `history`.
-///
-/// # Errors
-/// The first violation.
-pub fn verify_partition(
-    history: &mut History,
-    client: &Client,
-    id: PartitionId,
-) -> Result<(), Violation> {
-    let template = Violation { partition: Some(id), ..history.violation("everything served", "") };
-    let read_violation =
-        |error: &dyn std::fmt::Display| Violation { found: error.to_string(), ..template.clone() };
-    let marks = client.watermarks(id).wait().map_err(|error| read_violation(&error))?;
-    if marks.durable() != marks.appended() {
-        return Err(read_violation(&format!("not fully durable: {marks:?}")));
-    }
-    let mut verifier = history.start_log_verification(id, marks.start())?;
-    loop {
-        let next = verifier.next_offset();
-        let polled = client.poll(id, Poll::offset(next).max_bytes(1 << 20)).wait();
-        let records = polled.map_err(|error| read_violation(&error))?;
-        if records.is_empty() {
-            return verifier.finish(marks.appended()).map(drop);
-        }
-        for batch in records.batches() {
-            let batch = batch.map_err(|error| read_violation(&error))?;
-            verifier.check_batch(batch.bytes())?;
         }
     }
 }

@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 use std::process::Command;
-use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::thread;
-use std::time::Instant;
 
+use corelog_testkit::machine::run_command;
+
+use crate::campaign::{Failure, Rounds, exit_if_hung, recreate_dir, remove_dir_if_exists};
 use crate::checker::{CheckOptions, CheckStats, check_directory};
 use crate::history::{Crash, History, Violation};
 use crate::ledger::{Event, Ledger};
-use crate::runtime;
 use crate::setup::{JournalStats, Setup};
+use crate::{damage_events, runtime};
 
 use super::plan::{KillPoint, MAX_RUNS_PER_ROUND, PlannedRun, RoundPlan};
 use super::writer::WriterRun;
@@ -23,30 +24,26 @@ use super::{generator_for_seed, partitions_with_fsync_flag, supervisor};
 /// The number of rounds per data directory. The next directory starts empty, with the next seed.
 const ROUNDS_PER_DIRECTORY: u64 = 8;
 
-/// The configuration of a kill campaign.
-#[derive(Debug, Clone)]
+/// The options of a kill campaign.
+#[derive(Debug, Clone, clap::Args)]
 pub struct Campaign {
-    /// The program that runs each writer process (a [`WriterRun`]). It is started with its internal
-    /// subcommand, `life`.
-    pub writer_program: PathBuf,
-    /// The parent of the data directory. Its contents are kept after a violation.
-    pub dir: PathBuf,
-    /// The seed of the first directory.
-    pub seed: u64,
-    /// The maximum number of rounds.
-    pub max_rounds: u64,
-    /// No round begins after this time.
-    pub deadline: Option<Instant>,
-    /// The number of partitions per topic.
-    pub partitions_per_topic: u32,
-    /// The number of shards in the engine that is killed.
-    pub shards: usize,
-    /// Whether to use journals, and a random [`Setup`] for each run instead of `shards`.
-    pub uses_journal: bool,
-    /// The number of producers of each kind: blocking, pipelined and on a shard.
-    pub producers_per_kind: u32,
-    /// Whether to keep a copy of the last round's data directory from before recovery.
-    pub copy_data_before_recovery: bool,
+    /// Working directory with O_DIRECT support; its `data`, `killed` and `ledger` are overwritten
+    #[arg(long)]
+    dir: PathBuf,
+    #[command(flatten)]
+    rounds: Rounds,
+    /// Partitions in each of the three topics
+    #[arg(long, default_value_t = 2)]
+    partitions: u32,
+    /// Shards in the writer's engine
+    #[arg(long, default_value_t = 2, conflicts_with = "journal")]
+    shards: usize,
+    /// Producers of each of the three kinds
+    #[arg(long, default_value_t = 1)]
+    producers: u32,
+    /// Copy the data to `killed` before recovery
+    #[arg(long)]
+    copies: bool,
 }
 
 /// The statistics of a campaign.
@@ -64,28 +61,10 @@ pub struct CampaignStats {
     pub acked_admin_changes: u64,
     /// Trims after which the log started above offset 0.
     pub trims_leaving_nonzero_start_offset: u64,
-    /// Batches that were read and compared.
-    pub batches_read: u64,
-    /// Partitions in which recovery found batches above the durable mark.
-    pub partitions_with_recovered_tail: u64,
-    /// Bytes of torn writes that recovery truncated.
-    pub truncated_bytes: u64,
-    /// Files that were moved to quarantine.
-    pub quarantined_files: u64,
+    /// What the checks after the rounds found.
+    pub checks: CheckStats,
     /// How much the journals were used.
     pub journal: JournalStats,
-}
-
-/// Why a campaign ended early.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum CampaignFailure {
-    /// The engine violated a guarantee. The directory holds the evidence.
-    #[error("{0}")]
-    Violation(#[source] Box<Violation>),
-    /// The harness itself hit an I/O error.
-    #[error("test harness failed: {0}: {1}")]
-    Io(PathBuf, #[source] io::Error),
 }
 
 /// The state of the rounds that share one data directory: their seed and history.
@@ -96,24 +75,32 @@ struct RoundRunner<'a> {
 }
 
 impl Campaign {
-    /// Runs the campaign and returns its statistics.
+    /// Runs the campaign, and adds to `summary`. The writer processes run this program with its internal
+    /// subcommand, `life`.
     ///
     /// # Errors
-    /// The first [`CampaignFailure`]. The statistics cover the work up to it.
-    pub fn run(&self) -> (CampaignStats, Result<(), CampaignFailure>) {
-        let mut summary = CampaignStats::default();
-        let mut directory = 0;
-        while summary.rounds < self.max_rounds && self.is_before_deadline() {
-            if let Err(failure) = self.run_rounds_in_fresh_directory(directory, &mut summary) {
-                return (summary, Err(failure));
-            }
-            directory += 1;
+    /// The first failure. The directory then holds the evidence.
+    pub fn run(&self, summary: &mut CampaignStats) -> Result<(), Failure> {
+        if self.rounds.journal {
+            damage_events::install_subscriber();
         }
-        (summary, Ok(()))
-    }
-
-    fn is_before_deadline(&self) -> bool {
-        self.deadline.is_none_or(|until| Instant::now() < until)
+        let mut runner = RoundRunner::new(self, self.rounds.seed);
+        for number in self.rounds.numbers(100) {
+            let round = number % ROUNDS_PER_DIRECTORY;
+            if round == 0 {
+                self.remove_work_files()?;
+                recreate_dir(&self.data_dir())?;
+                runner = RoundRunner::new(
+                    self,
+                    self.rounds.seed.wrapping_add(number / ROUNDS_PER_DIRECTORY),
+                );
+            }
+            let add_evidence =
+                |it: Failure| it.with_note(format!("evidence: {}", self.dir.display()));
+            runner.run_round(round, summary).map_err(add_evidence)?;
+            summary.rounds += 1;
+        }
+        self.remove_work_files()
     }
 
     fn data_dir(&self) -> PathBuf {
@@ -128,56 +115,31 @@ impl Campaign {
         self.dir.join("ledger")
     }
 
-    /// Runs the rounds of one data directory.
-    fn run_rounds_in_fresh_directory(
-        &self,
-        directory_number: u64,
-        summary: &mut CampaignStats,
-    ) -> Result<(), CampaignFailure> {
-        self.remove_work_files()?;
-        let data = self.data_dir();
-        fs::create_dir_all(&data).map_err(|error| CampaignFailure::Io(data.clone(), error))?;
-        let mut rounds = RoundRunner::new(self, self.seed.wrapping_add(directory_number));
-        for round in 0..ROUNDS_PER_DIRECTORY {
-            if summary.rounds == self.max_rounds || !self.is_before_deadline() {
-                break;
-            }
-            rounds.run_round(round, summary)?;
-            summary.rounds += 1;
-        }
-        self.remove_work_files()
-    }
-
     /// Removes the data directory, its copy and the ledger.
-    fn remove_work_files(&self) -> Result<(), CampaignFailure> {
+    fn remove_work_files(&self) -> Result<(), Failure> {
         remove_dir_if_exists(&self.data_dir())?;
         remove_dir_if_exists(&self.pre_recovery_copy_path())?;
         match fs::remove_file(self.ledger_path()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(CampaignFailure::Io(self.ledger_path(), error))
+                Err(Failure::io("remove", &self.ledger_path(), error))
             }
             _ => Ok(()),
         }
     }
 
     /// Appends `text` to the ledger file immediately, because the checker might crash this process.
-    fn append_to_ledger(&self, text: &str) -> Result<(), CampaignFailure> {
+    fn append_to_ledger(&self, text: &str) -> Result<(), Failure> {
         let path = self.ledger_path();
         let file = fs::OpenOptions::new().create(true).append(true).open(&path);
         let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
-        written.map_err(|error| CampaignFailure::Io(path, error))
+        written.map_err(|error| Failure::io("write", &path, error))
     }
 
     /// Returns the command that reruns this directory's rounds, up to and including `round`.
     fn replay_command(&self, seed: u64, round: u64) -> String {
-        let Campaign {
-            partitions_per_topic: partitions,
-            shards,
-            producers_per_kind: producers,
-            ..
-        } = self;
+        let Campaign { partitions, shards, producers, .. } = self;
         let setup =
-            if self.uses_journal { "--journal".to_owned() } else { format!("--shards {shards}") };
+            if self.rounds.journal { "--journal".to_owned() } else { format!("--shards {shards}") };
         format!(
             "corelog-kill --dir DIR --copies --seed {seed} --rounds {} --partitions {partitions} \
              {setup} --producers {producers} {} (timing varies; repeat if it passes)",
@@ -187,30 +149,17 @@ impl Campaign {
     }
 }
 
-fn remove_dir_if_exists(dir: &Path) -> Result<(), CampaignFailure> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(CampaignFailure::Io(dir.to_owned(), error))
-        }
-        _ => Ok(()),
-    }
-}
-
 impl RoundRunner<'_> {
     fn new(campaign: &Campaign, seed: u64) -> RoundRunner<'_> {
-        let mut history = History::new(generator_for_seed(seed, campaign.uses_journal), "");
-        for (id, enforce_fsync) in partitions_with_fsync_flag(campaign.partitions_per_topic) {
+        let mut history = History::new(generator_for_seed(seed, campaign.rounds.journal), "");
+        for (id, enforce_fsync) in partitions_with_fsync_flag(campaign.partitions) {
             history.add_partition(id, enforce_fsync);
         }
         RoundRunner { campaign, seed, history }
     }
 
-    fn run_round(
-        &mut self,
-        round: u64,
-        summary: &mut CampaignStats,
-    ) -> Result<(), CampaignFailure> {
-        let draw = if self.campaign.uses_journal {
+    fn run_round(&mut self, round: u64, summary: &mut CampaignStats) -> Result<(), Failure> {
+        let draw = if self.campaign.rounds.journal {
             RoundPlan::generate_with_journal
         } else {
             RoundPlan::generate
@@ -222,7 +171,7 @@ impl RoundRunner<'_> {
             self.run_writer(number, *run, summary)?;
         }
         self.history.record_crash(Crash::Kill);
-        if self.campaign.copy_data_before_recovery {
+        if self.campaign.copies {
             self.copy_data_dir_for_debugging()?;
         }
         let checks = CheckOptions {
@@ -231,33 +180,20 @@ impl RoundRunner<'_> {
             reopen_setup: plan.reopen_setup,
         };
         let stats = self.run_checker(checks)?;
-        summary.batches_read += stats.batches_read;
-        summary.partitions_with_recovered_tail += stats.partitions_with_recovered_tail;
-        summary.truncated_bytes += stats.truncated_bytes;
-        summary.quarantined_files += stats.quarantined_files;
+        summary.checks += stats;
         summary.journal.replayed_batches += stats.replayed_batches;
         Ok(())
     }
 
-    /// Runs the checker in a separate thread, because its engine may panic or hang.
+    /// Runs the checker, whose engine may panic or hang.
     fn run_checker(&mut self, checks: CheckOptions) -> Result<CheckStats, Violation> {
         let history = &mut self.history;
-        let data = self.campaign.data_dir();
-        let hangs = history.violation("a checker that terminates", "it hangs");
+        let hangs = history.violation("a checker that terminates", "it hangs").to_string();
         let panicked = history.violation("an engine that does not panic", "a panic, shown above");
-        thread::scope(|scope| {
-            let (done, ended) = channel::<()>();
-            let checking = scope.spawn(move || {
-                let _done = done;
-                check_directory(history, &data, checks)
-            });
-            if let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(supervisor::HANG_TIMEOUT) {
-                // A scoped thread can be neither cancelled nor detached, so exit the process.
-                println!("{hangs}");
-                std::process::exit(1);
-            }
-            checking.join().unwrap_or(Err(panicked))
-        })
+        let check =
+            AssertUnwindSafe(|| check_directory(history, &self.campaign.data_dir(), checks));
+        exit_if_hung(supervisor::HANG_TIMEOUT, hangs, || catch_unwind(check))
+            .unwrap_or(Err(panicked))
     }
 
     fn run_writer(
@@ -265,29 +201,22 @@ impl RoundRunner<'_> {
         run_number: u64,
         planned: PlannedRun,
         summary: &mut CampaignStats,
-    ) -> Result<(), CampaignFailure> {
-        let Campaign {
-            writer_program: exe,
-            partitions_per_topic: partitions,
-            shards,
-            producers_per_kind: producers,
-            uses_journal: journal,
-            ..
-        } = self.campaign;
+    ) -> Result<(), Failure> {
+        let Campaign { partitions, shards, producers, rounds, .. } = *self.campaign;
         let PlannedRun { kill_point, only_opens, setup } = planned;
         let run = WriterRun {
             data: self.campaign.data_dir(),
             seed: self.seed,
-            life: run_number as u32,
-            partitions: *partitions,
-            setup: setup.unwrap_or(Setup::without_journal(*shards)),
-            journal: *journal,
-            producers: *producers,
+            run_number: run_number as u32,
+            partitions,
+            setup: setup.unwrap_or(Setup::without_journal(shards)),
+            journal: rounds.journal,
+            producers,
             close_after: kill_point.acks_before_shutdown(),
             only_open: only_opens,
         };
-        let result = supervisor::run_writer_until_kill_point(exe, &run, kill_point);
-        let result = result.map_err(|error| CampaignFailure::Io(exe.clone(), error))?;
+        let result = supervisor::run_writer_until_kill_point(&run, kill_point);
+        let result = result.map_err(|error| Failure::io("run a writer in", &run.data, error))?;
         self.campaign.append_to_ledger(&result.output)?;
         summary.record_run(planned, result.engine_had_opened, &result.ledger);
         self.history.record_ledger(&result.ledger)?;
@@ -301,15 +230,12 @@ impl RoundRunner<'_> {
     }
 
     /// Copies the data directory as the killed process left it, for debugging.
-    fn copy_data_dir_for_debugging(&self) -> Result<(), CampaignFailure> {
+    fn copy_data_dir_for_debugging(&self) -> Result<(), Failure> {
         let from = self.campaign.data_dir();
         let to = self.campaign.pre_recovery_copy_path();
         remove_dir_if_exists(&to)?;
-        let copied = Command::new("cp").args(["-a", "--"]).arg(&from).arg(&to).status();
-        match copied.map_err(|error| CampaignFailure::Io(to.clone(), error))? {
-            status if status.success() => Ok(()),
-            status => Err(CampaignFailure::Io(to, io::Error::other(format!("cp: {status}")))),
-        }
+        run_command(Command::new("cp").args(["-a", "--"]).args([from, to]))?;
+        Ok(())
     }
 }
 
@@ -323,17 +249,15 @@ impl CampaignStats {
         };
         *self.run_counts_by_kill_phase.entry(name).or_default() += 1;
         for entry in &ledger.entries {
-            self.submitted_batches +=
-                u64::from(matches!(entry.event, Event::AppendSubmitted { .. }));
-            self.acked_admin_changes +=
-                u64::from(matches!(entry.event, Event::AdminChangeAcked { .. }));
-            self.trims_leaving_nonzero_start_offset += u64::from(matches!(
-                entry.event,
-                Event::AdminChangeAcked { start_offset_after_trim: 1.., .. }
-            ));
-            self.acked_batches += u64::from(matches!(entry.event, Event::AppendAcked { .. }));
-            if let Event::JournalStatsDelta(used) = entry.event {
-                self.journal += used;
+            match entry.event {
+                Event::AppendSubmitted { .. } => self.submitted_batches += 1,
+                Event::AppendAcked { .. } => self.acked_batches += 1,
+                Event::AdminChangeAcked { start_offset_after_trim: start, .. } => {
+                    self.acked_admin_changes += 1;
+                    self.trims_leaving_nonzero_start_offset += u64::from(start > 0);
+                }
+                Event::JournalStatsDelta(used) => self.journal += used,
+                _ => {}
             }
         }
     }
@@ -341,52 +265,24 @@ impl CampaignStats {
 
 impl fmt::Display for CampaignStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CampaignStats {
-            rounds,
-            run_counts_by_kill_phase: runs_by_ending,
-            submitted_batches: submitted,
-            acked_batches: acked,
-            acked_admin_changes: changed,
-            batches_read: read,
-            ..
-        } = self;
-        let CampaignStats {
-            partitions_with_recovered_tail: recovered,
-            truncated_bytes,
-            quarantined_files: quarantined,
-            trims_leaving_nonzero_start_offset: trimmed,
-            ..
-        } = self;
-        writeln!(f, "{rounds} rounds")?;
-        for (name, count) in runs_by_ending {
+        let CampaignStats { submitted_batches, acked_batches, acked_admin_changes, .. } = self;
+        let CheckStats { batches_read, truncated_bytes, quarantined_files, .. } = self.checks;
+        let trimmed = self.trims_leaving_nonzero_start_offset;
+        let recovered = self.checks.partitions_with_recovered_tail;
+        writeln!(f, "{} rounds", self.rounds)?;
+        for (name, count) in &self.run_counts_by_kill_phase {
             writeln!(f, "  {count:6} runs ended {name}")?;
         }
         writeln!(
             f,
-            "  {submitted} batches submitted, {acked} acknowledged, {read} read and compared"
+            "  {submitted_batches} batches submitted, {acked_batches} acknowledged, {batches_read} read and compared\n  \
+             {acked_admin_changes} catalog changes, offset stores and prefix truncations acknowledged\n  \
+             {trimmed} prefix truncations advanced the start of a log\n  \
+             {recovered} partitions had data above the durable mark"
         )?;
-        writeln!(
-            f,
-            "  {changed} catalog changes, offset stores and prefix truncations acknowledged"
-        )?;
-        writeln!(f, "  {trimmed} prefix truncations advanced the start of a log")?;
-        writeln!(f, "  {recovered} partitions had data above the durable mark")?;
         if self.journal != JournalStats::default() {
             writeln!(f, "  {}", self.journal)?;
         }
-        write!(f, "  {truncated_bytes} bytes truncated, {quarantined} files in quarantine")
-    }
-}
-
-impl CampaignFailure {
-    /// Whether the engine violated a guarantee, as opposed to a failure of the harness.
-    pub fn is_violation(&self) -> bool {
-        matches!(self, CampaignFailure::Violation(_))
-    }
-}
-
-impl From<Violation> for CampaignFailure {
-    fn from(violation: Violation) -> CampaignFailure {
-        CampaignFailure::Violation(Box::new(violation))
+        write!(f, "  {truncated_bytes} bytes truncated, {quarantined_files} files in quarantine")
     }
 }

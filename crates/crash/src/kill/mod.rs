@@ -21,7 +21,7 @@ mod reader;
 mod supervisor;
 mod writer;
 
-pub use campaign::{Campaign, CampaignFailure, CampaignStats};
+pub use campaign::{Campaign, CampaignStats};
 pub use conditional_append::ConditionalAppendCampaign;
 pub use writer::WriterRun;
 

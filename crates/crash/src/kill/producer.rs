@@ -10,35 +10,20 @@ use corelog::error::AppendError;
 use corelog::{Ack, Appended, Client, Engine, PartitionId, ShardContext};
 use corelog_io::sim::Rng;
 
-use crate::batch_generator::BatchKey;
 use crate::ledger::Event;
 
 use super::writer::{AppendRequest, Workload};
 
 const BUSY_RETRY_DELAY: Duration = Duration::from_micros(200);
 
-/// The parts of an append request that its ledger entry needs, without the batch's bytes.
-#[derive(Clone, Copy)]
-struct AppendInfo {
-    partition: PartitionId,
-    key: BatchKey,
-    level: Ack,
-}
-
-impl From<&AppendRequest> for AppendInfo {
-    fn from(request: &AppendRequest) -> AppendInfo {
-        AppendInfo { partition: request.partition, key: request.key, level: request.ack_level }
-    }
-}
-
 /// Records an append's response in the ledger. Returns whether the append was acknowledged. If it
 /// was not, the producer must stop.
 fn record_response_and_check_acked(
     workload: &Workload,
-    info: AppendInfo,
+    request: &AppendRequest,
     response: Result<Appended, AppendError>,
 ) -> bool {
-    let AppendInfo { partition, key, level } = info;
+    let AppendRequest { partition, key, level, .. } = *request;
     match response {
         Ok(appended) => {
             Event::AppendAcked { partition, key, level, appended }.print();
@@ -56,27 +41,17 @@ fn record_response_and_check_acked(
     }
 }
 
-fn producer_rng(workload: &Workload, producer: u32) -> Rng {
-    Rng::from_words(&[
-        workload.generator.seed(),
-        u64::from(workload.run_number),
-        u64::from(producer),
-    ])
-}
-
 /// Appends one batch at a time from this thread, and occasionally flushes.
 pub(super) fn run_blocking(producer_id: u32, client: &Client, workload: &Workload) {
-    let mut random = producer_rng(workload, producer_id);
+    let mut random = workload.rng(producer_id.into());
     let mut acked_end_offsets: HashMap<PartitionId, u64> = HashMap::new();
     for nth in 0.. {
         let Some(request) = workload.generate_and_record_append(&mut random, producer_id, nth)
         else {
             return;
         };
-        let info = AppendInfo::from(&request);
         let response = loop {
-            match client.append(request.partition, request.batch.clone(), request.ack_level).wait()
-            {
+            match client.append(request.partition, request.batch.clone(), request.level).wait() {
                 Err(AppendError::Busy) => thread::sleep(BUSY_RETRY_DELAY),
                 response => break response,
             }
@@ -84,7 +59,7 @@ pub(super) fn run_blocking(producer_id: u32, client: &Client, workload: &Workloa
         if let Ok(Appended { base_offset, message_count, .. }) = response {
             acked_end_offsets.insert(request.partition, base_offset + u64::from(message_count));
         }
-        if !record_response_and_check_acked(workload, info, response) {
+        if !record_response_and_check_acked(workload, &request, response) {
             return;
         }
         if random.once_in(32)
@@ -128,26 +103,25 @@ fn random_flush_and_check_can_continue(
 /// Keeps several appends in flight from this thread. The engine's `Producer` handles preserve their
 /// order.
 pub(super) fn run_pipelined(producer_id: u32, client: &Client, workload: &Workload) {
-    let mut random = producer_rng(workload, producer_id);
+    let mut random = workload.rng(producer_id.into());
     let mut handles: HashMap<PartitionId, Producer> = HashMap::new();
-    let mut in_flight: VecDeque<(AppendInfo, Call<Appended, AppendError>)> = VecDeque::new();
+    let mut in_flight: VecDeque<(AppendRequest, Call<Appended, AppendError>)> = VecDeque::new();
     let depth = random.between(2, 24) as usize;
     for nth in 0.. {
         let request = workload.generate_and_record_append(&mut random, producer_id, nth);
         while in_flight.len() >= if request.is_some() { depth } else { 1 } {
-            let (info, call) = in_flight.pop_front().expect("it is not empty");
-            if !record_response_and_check_acked(workload, info, call.wait()) {
+            let (oldest, call) = in_flight.pop_front().expect("it is not empty");
+            if !record_response_and_check_acked(workload, &oldest, call.wait()) {
                 return record_remaining_responses(in_flight);
             }
         }
         let Some(request) = request else { return };
-        let info = AppendInfo::from(&request);
         let new = || client.producer(request.partition);
         let handle = handles.entry(request.partition).or_insert_with(new);
-        match handle.send(request.batch, request.ack_level).wait() {
-            Ok(call) => in_flight.push_back((info, call)),
+        match handle.send(request.batch.clone(), request.level).wait() {
+            Ok(call) => in_flight.push_back((request, call)),
             Err(error) => {
-                record_response_and_check_acked(workload, info, Err(error));
+                record_response_and_check_acked(workload, &request, Err(error));
                 return record_remaining_responses(in_flight);
             }
         }
@@ -155,8 +129,8 @@ pub(super) fn run_pipelined(producer_id: u32, client: &Client, workload: &Worklo
 }
 
 /// After an append has failed, waits for the others in flight and records each outcome.
-fn record_remaining_responses(in_flight: VecDeque<(AppendInfo, Call<Appended, AppendError>)>) {
-    for (AppendInfo { partition, key, level }, call) in in_flight {
+fn record_remaining_responses(in_flight: VecDeque<(AppendRequest, Call<Appended, AppendError>)>) {
+    for (AppendRequest { partition, key, level, .. }, call) in in_flight {
         match call.wait() {
             Ok(appended) => Event::AppendAcked { partition, key, level, appended }.print(),
             Err(_) => Event::AppendOutcomeUnknown { partition, key }.print(),
@@ -173,7 +147,7 @@ pub(super) fn start_on_shard(producer_id: u32, engine: &Engine, workload: Arc<Wo
 }
 
 async fn run_on_shard(producer_id: u32, context: ShardContext, workload: Arc<Workload>) {
-    let mut random = producer_rng(&workload, producer_id);
+    let mut random = workload.rng(producer_id.into());
     let mut nth = 0;
     loop {
         let mut in_flight = Vec::new();
@@ -183,19 +157,18 @@ async fn run_on_shard(producer_id: u32, context: ShardContext, workload: Arc<Wor
                 break;
             };
             nth += 1;
-            let info = AppendInfo::from(&request);
-            in_flight
-                .push((info, context.append(request.partition, request.batch, request.ack_level)));
+            let call = context.append(request.partition, request.batch.clone(), request.level);
+            in_flight.push((request, call));
         }
         if in_flight.is_empty() {
             return;
         }
-        for (info, call) in in_flight {
+        for (request, call) in in_flight {
             let response = call.await;
             // Do not retry: this producer could not keep its batches in order across a retry.
             if let Err(AppendError::Busy) = response {
-                Event::Refused { partition: info.partition, key: info.key }.print();
-            } else if !record_response_and_check_acked(&workload, info, response) {
+                Event::Refused { partition: request.partition, key: request.key }.print();
+            } else if !record_response_and_check_acked(&workload, &request, response) {
                 return;
             }
         }

@@ -6,9 +6,9 @@ use std::thread;
 use std::time::Duration;
 
 use corelog::error::PollError;
-use corelog::{Client, PartitionId, Poll, Records};
-use corelog_io::sim::Rng;
+use corelog::{Client, PartitionId, Poll};
 
+use crate::batch_generator::verified_end_offset;
 use crate::ledger::Event;
 
 use super::writer::Workload;
@@ -17,8 +17,7 @@ const POLL_RETRY_DELAY: Duration = Duration::from_micros(300);
 
 /// Polls random partitions until the run ends.
 pub(super) fn run_reader(client: &Client, workload: &Workload) {
-    let mut random =
-        Rng::from_words(&[workload.generator.seed(), u64::from(workload.run_number), u64::MAX]);
+    let mut random = workload.rng(u64::MAX);
     let mut ends: HashMap<PartitionId, u64> = HashMap::new();
     while !workload.is_stopping() {
         let partition = random.pick(&workload.partitions);
@@ -28,7 +27,12 @@ pub(super) fn run_reader(client: &Client, workload: &Workload) {
         match client.poll(partition, poll).wait() {
             Ok(records) if records.is_empty() => thread::sleep(POLL_RETRY_DELAY),
             Ok(records) => {
-                match verified_end_offset(workload, partition, from.unwrap_or(0), &records) {
+                match verified_end_offset(
+                    workload.generator,
+                    partition,
+                    from.unwrap_or(0),
+                    &records,
+                ) {
                     Ok(end) => {
                         let known = ends.entry(partition).or_insert(0);
                         if end > *known {
@@ -48,29 +52,5 @@ pub(super) fn run_reader(client: &Client, workload: &Workload) {
                 return Event::Violation(what).print();
             }
         }
-    }
-}
-
-/// Checks that `records` begin at `from` and match the submitted batches. Returns the offset after
-/// the last message.
-fn verified_end_offset(
-    workload: &Workload,
-    partition: PartitionId,
-    from: u64,
-    records: &Records,
-) -> Result<u64, String> {
-    let mut next = from;
-    for batch in records.batches() {
-        let batch = batch.map_err(|error| format!("at {next}: {error}"))?;
-        let stored = workload.generator.identify_and_verify(partition, batch.bytes());
-        let header = stored.map_err(|mismatch| format!("at {next}: {mismatch:?}"))?.header;
-        if header.base_offset != next {
-            return Err(format!("served offset {} at {next}", header.base_offset));
-        }
-        next += u64::from(header.message_count);
-    }
-    match next == records.next_offset() {
-        true => Ok(next),
-        false => Err(format!("ended at {next} but reports {}", records.next_offset())),
     }
 }

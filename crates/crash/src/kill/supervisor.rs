@@ -2,12 +2,12 @@
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;
-use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use crate::ledger::{Entry, Event, Ledger};
+use crate::ledger::{Entry, Event, Ledger, to_json};
+use crate::runtime;
 
 use super::plan::KillPoint;
 use super::writer::WriterRun;
@@ -17,7 +17,6 @@ pub(super) const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 /// A writer that has used up its byte budget may never reach its kill point, so it is killed after
 /// this much silence.
 const KILL_IDLE_WRITER_AFTER: Duration = Duration::from_millis(300);
-const SIGKILL: i32 = 9;
 
 /// The result of one run of the writer.
 #[derive(Debug)]
@@ -43,17 +42,17 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// Runs `writer` as a child process of the program `exe`, and kills it at `kill_point`.
+/// Runs `writer` as a child process of this program, and kills it at `kill_point`.
 ///
 /// # Errors
 /// The process cannot be started.
 pub(super) fn run_writer_until_kill_point(
-    exe: &Path,
     writer: &WriterRun,
     kill_point: KillPoint,
 ) -> std::io::Result<WriterRunResult> {
-    let mut command = Command::new(exe);
-    command.arg("life").args(writer.to_args()).stdin(Stdio::null()).stdout(Stdio::piped());
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["life", &runtime::command_line_flag(), &to_json(writer)]);
+    command.stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = KillOnDrop(command.spawn()?);
     let out = child.0.stdout.take().expect("it is piped");
     let (send, lines) = channel();
@@ -70,8 +69,7 @@ pub(super) fn run_writer_until_kill_point(
     let mut monitor = WriterOutputMonitor {
         lines,
         kill_point,
-        ack_count: 0,
-        catalog_change_count: 0,
+        trigger_count: 0,
         output: Vec::new(),
         engine_has_opened: false,
     };
@@ -109,8 +107,8 @@ enum WaitOutcome {
 struct WriterOutputMonitor {
     lines: Receiver<Vec<u8>>,
     kill_point: KillPoint,
-    ack_count: u64,
-    catalog_change_count: u64,
+    /// The acknowledgements or catalog changes so far, whichever the kill point counts.
+    trigger_count: u64,
     output: Vec<u8>,
     engine_has_opened: bool,
 }
@@ -160,14 +158,14 @@ impl WriterOutputMonitor {
                 if let KillPoint::Running(after) = kill_point { Some(after) } else { None }
             }
             (Event::AppendAcked { .. }, KillPoint::AfterAcks(nth, after)) => {
-                self.ack_count += 1;
-                (self.ack_count == nth).then_some(after)
+                self.trigger_count += 1;
+                (self.trigger_count == nth).then_some(after)
             }
             (Event::AdminChangeRequested(change), KillPoint::DuringChange(nth, after))
                 if change.is_catalog_change() =>
             {
-                self.catalog_change_count += 1;
-                (self.catalog_change_count == nth).then_some(after)
+                self.trigger_count += 1;
+                (self.trigger_count == nth).then_some(after)
             }
             (Event::EngineClosing, KillPoint::Closing(_, after)) => Some(after),
             _ => None,
@@ -185,7 +183,9 @@ fn describe_unexpected_exit(
     let closed = ledger.entries.iter().any(|entry| entry.event == Event::EngineClosed);
     match end {
         WaitOutcome::Hung => Some("the writer hung".to_owned()),
-        _ if status.signal() == Some(SIGKILL) && matches!(end, WaitOutcome::KillPointReached) => {
+        _ if status.signal() == Some(libc::SIGKILL)
+            && matches!(end, WaitOutcome::KillPointReached) =>
+        {
             None
         }
         _ if status.success() && closed => None,

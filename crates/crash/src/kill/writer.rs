@@ -8,15 +8,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use corelog::{Ack, Engine, PartitionId};
+use corelog::{Ack, Client, Engine, PartitionId};
 use corelog_io::sim::Rng;
+use serde::{Deserialize, Serialize};
 
 use crate::batch_generator::{BatchGenerator, BatchKey};
 use crate::changes::{SimulatedOperator, read_snapshot};
 use crate::checker::{open_after_crash, small_engine_builder};
 use crate::damage_events;
 use crate::ledger::Event;
-use crate::runtime;
 use crate::setup::{JournalStats, Setup};
 
 use super::{
@@ -27,41 +27,29 @@ use crate::topics::create_topic;
 
 /// The producers idle after submitting about this many bytes, which keeps directories small.
 const PRODUCER_BYTES_PER_RUN: u64 = 6 << 20;
-/// The number of bytes that the operator may append in one run, in addition to the producers'
-/// bytes.
-const OPERATOR_BYTES_PER_RUN: u64 = 4 << 20;
 const SHUTDOWN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
-/// One run of the process under test.
-#[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
+/// One run of the process under test, which gets this as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriterRun {
     /// The data directory.
-    #[arg(long)]
-    pub data: PathBuf,
+    pub(super) data: PathBuf,
     /// Seed of the content.
-    #[arg(long)]
-    pub seed: u64,
-    /// Number of the life in this directory.
-    #[arg(long)]
-    pub life: u32,
+    pub(super) seed: u64,
+    /// Number of the run in this directory.
+    pub(super) run_number: u32,
     /// Partitions of each topic.
-    #[arg(long)]
-    pub partitions: u32,
+    pub(super) partitions: u32,
     /// How the engine is opened.
-    #[command(flatten)]
-    pub setup: Setup,
-    /// The campaign uses journals, even if this life does not.
-    #[arg(long)]
-    pub journal: bool,
+    pub(super) setup: Setup,
+    /// The campaign uses journals, even if this run does not.
+    pub(super) journal: bool,
     /// Producers of each kind.
-    #[arg(long)]
-    pub producers: u32,
-    /// Close after so many answers.
-    #[arg(long)]
-    pub close_after: Option<u64>,
+    pub(super) producers: u32,
+    /// Close after this many acknowledgements.
+    pub(super) close_after: Option<u64>,
     /// Open the engine and do nothing more.
-    #[arg(long)]
-    pub only_open: bool,
+    pub(super) only_open: bool,
 }
 
 /// The state shared by the producers, the reader and the operator of one run.
@@ -75,38 +63,22 @@ pub(super) struct Workload {
 }
 
 impl WriterRun {
-    /// Returns the command-line arguments that make a child process perform this run.
-    pub(super) fn to_args(&self) -> Vec<String> {
-        let WriterRun { data, seed, life, partitions, producers, close_after, only_open, .. } =
-            self;
-        let mut args = vec![
-            format!("--data={}", data.display()),
-            format!("--seed={seed}"),
-            format!("--life={life}"),
-            format!("--partitions={partitions}"),
-            format!("--producers={producers}"),
-            runtime::command_line_flag(),
-        ];
-        args.extend(self.setup.to_args());
-        args.extend(self.journal.then(|| "--journal".to_owned()));
-        args.extend(close_after.map(|acks| format!("--close-after={acks}")));
-        args.extend(only_open.then(|| "--only-open".to_owned()));
-        args
-    }
-
     /// Runs the writer until it is killed or has shut down. The ledger goes to standard output.
     pub fn run(&self) {
+        if let Err(what) = self.open_and_run() {
+            Event::Violation(what).print();
+        }
+    }
+
+    fn open_and_run(&self) -> Result<(), String> {
         if self.journal {
             damage_events::install_subscriber();
         }
         Event::EngineOpening.print();
         let builder = self.setup.apply(small_engine_builder(&self.data, self.setup.shards));
-        let engine = match open_after_crash(&builder) {
-            Ok(engine) => engine,
-            Err(error) => {
-                return Event::Violation(format!("cannot open the engine: {error}")).print();
-            }
-        };
+        let engine = open_after_crash(&builder);
+        let engine = engine.map_err(|error| format!("cannot open the engine: {error}"))?;
+        let client = engine.client();
         if self.journal {
             Event::JournalStatsDelta(JournalStats::at_startup(&engine)).print();
         }
@@ -115,74 +87,54 @@ impl WriterRun {
             wait_to_be_killed();
         }
         for (topic, config) in topic_ids_and_configs(self.partitions) {
-            if let Err(error) = create_topic(&engine.client(), PRODUCER_STREAM_ID, topic, config) {
-                return Event::Violation(format!("topic {topic}: {error}")).print();
-            }
+            create_topic(&client, PRODUCER_STREAM_ID, topic, config)
+                .map_err(|error| format!("topic {topic}: {error}"))?;
         }
         let ids: Vec<_> =
             partitions_with_fsync_flag(self.partitions).into_iter().map(|(id, _)| id).collect();
         for &partition in &ids {
-            match engine.client().watermarks(partition).wait() {
-                Ok(marks) => Event::Recovered { partition, end_offset: marks.appended() }.print(),
-                Err(error) => return Event::Violation(format!("{partition}: {error}")).print(),
-            }
+            let marks = client.watermarks(partition).wait();
+            let marks = marks.map_err(|error| format!("{partition}: {error}"))?;
+            Event::Recovered { partition, end_offset: marks.appended() }.print();
         }
         let generator = generator_for_seed(self.seed, self.journal);
-        match read_snapshot(&engine.client(), generator) {
-            Ok(found) => Event::SnapshotReadAfterStartup(found).print(),
-            Err(what) => return Event::Violation(what).print(),
-        }
+        Event::SnapshotReadAfterStartup(read_snapshot(&client, generator)?).print();
         if let Some(event) = damage_events::take_first_report() {
-            return Event::Violation(format!("corruption after a kill: {event}")).print();
+            return Err(format!("corruption after a kill: {event}"));
         }
         Event::EngineOpened.print();
         let workload = Arc::new(Workload {
             generator,
-            run_number: self.life,
+            run_number: self.run_number,
             partitions: ids,
             submitted_bytes: AtomicU64::new(0),
             ack_count: AtomicU64::new(0),
             should_stop: AtomicBool::new(false),
         });
         self.run_workload(engine, &workload);
+        Ok(())
     }
 
     /// Starts the producers, the reader and the operator. Then shuts down, or waits to be killed.
     fn run_workload(&self, engine: Engine, workload: &Arc<Workload>) {
         let mut threads = Vec::new();
-        for nth in 0..self.producers {
-            let number = nth * 3;
+        let mut spawn = |work: fn(u32, &Client, &Workload), number| {
             let client = engine.client();
-            let shared = Arc::clone(workload);
-            threads.push(thread::spawn(move || producer::run_blocking(number, &client, &shared)));
-            let client = engine.client();
-            let shared = Arc::clone(workload);
-            threads
-                .push(thread::spawn(move || producer::run_pipelined(number + 1, &client, &shared)));
+            let workload = Arc::clone(workload);
+            threads.push(thread::spawn(move || work(number, &client, &workload)));
+        };
+        for number in (0..self.producers).map(|nth| nth * 3) {
+            spawn(producer::run_blocking, number);
+            spawn(producer::run_pipelined, number + 1);
             producer::start_on_shard(number + 2, &engine, Arc::clone(workload));
         }
-        let client = engine.client();
-        let shared = Arc::clone(workload);
-        threads.push(thread::spawn(move || reader::run_reader(&client, &shared)));
-        let client = engine.client();
-        let shared = Arc::clone(workload);
-        threads.push(thread::spawn(move || {
-            let operator = SimulatedOperator::new(
-                &client,
-                shared.generator,
-                shared.run_number,
-                OPERATOR_BYTES_PER_RUN,
-            );
-            if let Err(what) = operator.run(|| shared.is_stopping()) {
-                Event::Violation(what).print();
-            }
-        }));
+        spawn(|_, client, workload| reader::run_reader(client, workload), 0);
+        spawn(run_operator, self.run_number);
         if self.setup.journal_bytes.is_some() {
-            let client = engine.client();
-            let shared = Arc::clone(workload);
-            threads.push(thread::spawn(move || {
-                JournalStats::report_periodically(&client, || shared.is_stopping())
-            }));
+            spawn(
+                |_, client, it| JournalStats::report_periodically(client, || it.is_stopping()),
+                0,
+            );
         }
         let Some(acks) = self.close_after else { wait_to_be_killed() };
         while workload.ack_count.load(Ordering::Relaxed) < acks && workload.has_byte_budget_left() {
@@ -195,10 +147,17 @@ impl WriterRun {
             Ok(()) => Event::EngineClosed.print(),
             Err(error) => Event::Violation(format!("cannot close the engine: {error}")).print(),
         }
-        workload.stop();
+        workload.should_stop.store(true, Ordering::Relaxed);
         for thread in threads {
             thread.join().expect("worker threads do not panic");
         }
+    }
+}
+
+fn run_operator(run_number: u32, client: &Client, workload: &Workload) {
+    let operator = SimulatedOperator::new(client, workload.generator, run_number);
+    if let Err(what) = operator.run(|| workload.is_stopping()) {
+        Event::Violation(what).print();
     }
 }
 
@@ -216,8 +175,9 @@ impl Workload {
         self.should_stop.load(Ordering::Relaxed)
     }
 
-    pub(super) fn stop(&self) {
-        self.should_stop.store(true, Ordering::Relaxed);
+    /// Returns the generator of one thread or task in this run.
+    pub(super) fn rng(&self, id: u64) -> Rng {
+        Rng::from_words(&[self.generator.seed(), u64::from(self.run_number), id])
     }
 
     pub(super) fn has_byte_budget_left(&self) -> bool {
@@ -246,7 +206,7 @@ impl Workload {
         let batch = self.generator.batch(partition, key);
         self.submitted_bytes.fetch_add(batch.len() as u64, Ordering::Relaxed);
         Event::AppendSubmitted { partition, key, level }.print();
-        Some(AppendRequest { partition, key, ack_level: level, batch })
+        Some(AppendRequest { partition, key, level, batch })
     }
 }
 
@@ -254,6 +214,6 @@ impl Workload {
 pub(super) struct AppendRequest {
     pub(super) partition: PartitionId,
     pub(super) key: BatchKey,
-    pub(super) ack_level: Ack,
+    pub(super) level: Ack,
     pub(super) batch: bytes::Bytes,
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use corelog_testkit::block::BlockDevice;
+use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use super::image::DiskImage;
@@ -17,7 +18,7 @@ const XFS_UUID: &str = "636f7265-6c6f-672d-706f-776572637574";
 const XFS_UUID_BYTES: &[u8; 16] = b"corelog-powercut";
 
 /// A file system that the kernel brings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 pub enum FileSystem {
     /// With a small journal, so that it goes round often.
     Ext4,

@@ -19,6 +19,7 @@
 //! | [`plan`] | the engine, topics and load generated from a seed |
 //! | [`writer`] | the process whose power is cut |
 //! | [`supervisor`] | runs that process, and tags each line of its output with the trace position |
+//! | [`image_check`] | runs, saves and replays the check of an image |
 //! | [`verify`] | the process that opens an engine on an image and checks it |
 //! | [`round`] | one recording, its power cuts, and further cuts during recovery |
 //! | [`replica`] | a second workload: truncations, resets and a backup |
@@ -30,6 +31,7 @@
 pub mod cut;
 pub mod device;
 pub mod image;
+pub mod image_check;
 pub mod plan;
 pub mod recording_device;
 pub mod replica;

@@ -3,14 +3,24 @@
 //! on.
 
 use std::collections::HashSet;
-use std::io::{BufRead, BufReader, Read};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::ffi::OsStr;
+use std::io::{self, BufRead, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::device::{FileSystem, RecordedLoopDevice};
+use super::image::DiskImage;
 use super::recording_device::DeviceRecording;
+use super::trace::DeviceTrace;
 use super::verify::CHECKPOINT_END_LINE;
+use crate::campaign::Failure;
 use crate::ledger::{Entry, Event, Ledger};
+use crate::runtime;
+
+/// A child process that runs for this long is considered hung.
+pub(super) const PROCESS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A process's parsed standard output. Each entry's `timestamp_us` holds a trace position instead
 /// of a time.
@@ -19,7 +29,7 @@ pub struct ProcessOutput {
     /// The entries, in order.
     pub ledger_entries: Vec<Entry>,
     /// For each checkpoint marker, the number of entries before it and its trace position.
-    checkpoint_ledger_and_trace_positions: Vec<(usize, u64)>,
+    checkpoints: Vec<(usize, u64)>,
     /// The lines that are not ledger entries.
     pub non_ledger_lines: Vec<String>,
 }
@@ -28,9 +38,9 @@ impl ProcessOutput {
     fn record_line(&mut self, line: String, position: u64) {
         match line.parse::<Entry>() {
             Ok(entry) => self.ledger_entries.push(Entry { timestamp_us: position, ..entry }),
-            Err(_) if line == CHECKPOINT_END_LINE => self
-                .checkpoint_ledger_and_trace_positions
-                .push((self.ledger_entries.len(), position)),
+            Err(_) if line == CHECKPOINT_END_LINE => {
+                self.checkpoints.push((self.ledger_entries.len(), position))
+            }
             Err(_) => self.non_ledger_lines.push(line),
         }
     }
@@ -52,18 +62,12 @@ impl ProcessOutput {
     /// Returns the ledger for a cut at `position` during a checker's run: its last checkpoint
     /// before the cut (or `before` if there is none), plus all of its submissions.
     pub fn checker_ledger_for_power_cut_at(&self, position: usize, before: &Ledger) -> Ledger {
-        let until = self
-            .checkpoint_ledger_and_trace_positions
-            .iter()
-            .rposition(|(_, at)| *at <= position as u64);
+        let until = self.checkpoints.iter().rposition(|(_, at)| *at <= position as u64);
         let mut entries = match until {
             None => before.entries.clone(),
             Some(known) => {
-                let from = known
-                    .checked_sub(1)
-                    .map_or(0, |before| self.checkpoint_ledger_and_trace_positions[before].0);
-                self.ledger_entries[from..self.checkpoint_ledger_and_trace_positions[known].0]
-                    .to_vec()
+                let from = known.checked_sub(1).map_or(0, |before| self.checkpoints[before].0);
+                self.ledger_entries[from..self.checkpoints[known].0].to_vec()
             }
         };
         let submission = |entry: &Entry| match entry.event {
@@ -90,8 +94,7 @@ impl ProcessOutput {
                     | Event::PollServed { .. }
             )
         });
-        let checkpoints =
-            self.checkpoint_ledger_and_trace_positions.iter().map(|(_, position)| *position);
+        let checkpoints = self.checkpoints.iter().map(|(_, position)| *position);
         acks.map(|entry| entry.timestamp_us)
             .chain(checkpoints)
             .map(|position| position as usize)
@@ -102,36 +105,52 @@ impl ProcessOutput {
 /// The limits at which a child process is killed.
 #[derive(Debug, Clone, Copy)]
 pub struct ChildProcessLimits {
-    /// The total run time after which the process is considered hung.
-    pub timeout: Duration,
     /// How long the process may run after it has opened its engine.
     pub max_time_after_open: Option<Duration>,
     /// The number of bytes that may be written to the device.
     pub max_bytes_written: u64,
 }
 
-/// The output and exit status of a child process.
-#[derive(Debug)]
-pub struct ProcessResult {
-    /// The parsed standard output.
-    pub output: ProcessOutput,
-    /// The text of the standard error.
-    pub stderr: String,
-    /// The exit status, or `None` if the harness killed the process.
-    pub status: Option<ExitStatus>,
-    /// Whether the process was killed for exceeding the timeout.
-    pub hung: bool,
+impl ChildProcessLimits {
+    /// The process must end by itself.
+    pub(super) const NONE: Self = Self { max_time_after_open: None, max_bytes_written: u64::MAX };
 }
 
-/// Runs `command` until it exits or reaches one of the limits.
-///
-/// # Errors
-/// The process cannot be started.
-pub fn supervise(
+/// Returns a command that runs this program on the same runtime.
+pub(super) fn child_command() -> io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg(runtime::command_line_flag());
+    Ok(command)
+}
+
+/// Mounts `image` below `work`, and runs this program with `args` and the mount point until it exits
+/// or reaches one of the limits. A process that fails or hangs counts as a violation.
+pub(super) fn run_on_image(
+    image: &DiskImage,
+    fs: FileSystem,
+    seed: u64,
+    work: &Path,
+    args: &[&OsStr],
+    limits: ChildProcessLimits,
+) -> Result<(DeviceTrace, ProcessOutput), Failure> {
+    let mut device = RecordedLoopDevice::attach(image.clone(), work, seed)?;
+    let point = device.mount(fs)?;
+    let recording = device.recording();
+    let result =
+        child_command().and_then(|mut it| supervise(it.args(args).arg(&point), &recording, limits));
+    let output = result
+        .map_err(|error| Failure::io("run a process on", &point, error))?
+        .map_err(|how| Failure::Violation(format!("seed {seed} on {}: {how}", fs.name())))?;
+    device.detach()?;
+    Ok((recording.trace(), output))
+}
+
+/// Returns the process's output, or else how it has failed and its standard error.
+fn supervise(
     command: &mut Command,
     recording: &DeviceRecording,
     limits: ChildProcessLimits,
-) -> std::io::Result<ProcessResult> {
+) -> io::Result<Result<ProcessOutput, String>> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
     let stdout = child.stdout.take();
@@ -151,42 +170,37 @@ pub fn supervise(
         }
         output
     });
-    let stderr_reader = thread::spawn(move || {
-        let mut text = String::new();
-        if let Some(mut stderr) = stderr {
-            let _ = stderr.read_to_string(&mut text);
-        }
-        text
-    });
-    let (status, hung) = wait_or_kill_and_check_hung(&mut child, recording, limits, &has_opened)?;
-    let joined = "the thread only reads";
-    let output = stdout_reader.join().expect(joined);
-    Ok(ProcessResult { output, stderr: stderr_reader.join().expect(joined), status, hung })
+    let stderr_reader = thread::spawn(move || stderr.and_then(|it| io::read_to_string(it).ok()));
+    let failure = wait_or_kill(&mut child, recording, limits, &has_opened)?;
+    let output = stdout_reader.join().expect("the thread only reads");
+    let stderr = stderr_reader.join().expect("the thread only reads").unwrap_or_default();
+    Ok(failure.map_or(Ok(output), |how| Err(format!("the process {how}\n{}", stderr.trim_end()))))
 }
 
-fn wait_or_kill_and_check_hung(
+/// Returns how the process has failed, unless it succeeds or is killed at a limit.
+fn wait_or_kill(
     child: &mut Child,
     recording: &DeviceRecording,
     limits: ChildProcessLimits,
     has_opened: &std::sync::mpsc::Receiver<()>,
-) -> std::io::Result<(Option<ExitStatus>, bool)> {
+) -> io::Result<Option<String>> {
     let began = Instant::now();
     let mut opened = None;
     loop {
         if let Some(status) = child.try_wait()? {
-            return Ok((Some(status), false));
+            return Ok((!status.success()).then(|| format!("ended with {status}")));
         }
         if opened.is_none() && has_opened.try_recv().is_ok() {
             opened = Some(Instant::now());
         }
-        let hung = began.elapsed() > limits.timeout;
+        let hung = began.elapsed() > PROCESS_TIMEOUT;
         let long = opened
             .zip(limits.max_time_after_open)
             .is_some_and(|(since, long)| since.elapsed() > long);
         if hung || long || recording.bytes_written() > limits.max_bytes_written {
             child.kill()?;
             child.wait()?;
-            return Ok((None, hung));
+            return Ok(hung.then(|| format!("did not end within {PROCESS_TIMEOUT:?}")));
         }
         thread::sleep(Duration::from_millis(1));
     }

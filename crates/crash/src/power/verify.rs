@@ -5,7 +5,6 @@
 //! followed by the line `known`. A power cut during the check is verified against the last
 //! checkpoint.
 
-use std::fs;
 use std::path::Path;
 
 use super::plan::WorkloadPlan;
@@ -16,21 +15,11 @@ use crate::ledger::{Event, Ledger};
 /// The line that ends a checkpoint.
 pub const CHECKPOINT_END_LINE: &str = "known";
 
-/// Checks the data directory `dir` against the ledger in the file `ledger`.
+/// Checks the data directory `dir` against `ledger`.
 ///
 /// # Errors
 /// A description of the first violation.
-pub fn verify(plan: &WorkloadPlan, dir: &Path, ledger: &Path) -> Result<CheckStats, String> {
-    let text = fs::read_to_string(ledger).map_err(|error| error.to_string())?;
-    let ledger = Ledger::parse(&text).map_err(|error| error.to_string())?;
-    check_against_ledger(plan, dir, &ledger).map_err(|violation| violation.to_string())
-}
-
-fn check_against_ledger(
-    plan: &WorkloadPlan,
-    dir: &Path,
-    ledger: &Ledger,
-) -> Result<CheckStats, Violation> {
+pub fn verify(plan: &WorkloadPlan, dir: &Path, ledger: &Ledger) -> Result<CheckStats, Violation> {
     let mut history = History::new(plan.generator, "see below");
     for (id, enforce_fsync) in plan.partitions_with_fsync_flag() {
         history.add_partition(id, enforce_fsync);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use corelog::calls::Call;
 use corelog::error::AppendError;
-use corelog::{Ack, Appended, Client, PartitionId, Poll};
+use corelog::{Ack, Appended, Client, EngineBuilder, PartitionId, Poll};
 use corelog_io::sim::Rng;
 
 use super::plan::WorkloadPlan;
@@ -20,9 +20,6 @@ use crate::ledger::Event;
 use crate::setup::JournalStats;
 use crate::topics::create_topic;
 
-/// The number of bytes that the operator may append in one run.
-const OPERATOR_BYTES_PER_RUN: u64 = 4 << 20;
-
 /// Performs the runs of `plan` in the data directory `dir`, which must not exist yet.
 ///
 /// # Errors
@@ -31,10 +28,8 @@ pub fn run_workload(plan: &WorkloadPlan, dir: &Path) -> Result<(), String> {
     for (run_number, duration) in plan.run_durations.iter().enumerate() {
         Event::EngineOpening.print();
         let builder = plan.setup(run_number).apply(small_engine_builder(dir, plan.shards));
-        let builder = plan
-            .sync_method(run_number)
-            .into_iter()
-            .fold(builder, |it, method| it.sync_method(method));
+        let builder =
+            plan.sync_method(run_number).into_iter().fold(builder, EngineBuilder::sync_method);
         let engine = builder.open().map_err(|error| error.to_string())?;
         let client = engine.client();
         if run_number == 0 {
@@ -89,8 +84,7 @@ fn run_producers_until(
             });
         }
         if plan.makes_admin_changes {
-            let operator =
-                SimulatedOperator::new(client, plan.generator, run_number, OPERATOR_BYTES_PER_RUN);
+            let operator = SimulatedOperator::new(client, plan.generator, run_number);
             threads.push(scope.spawn(move || operator.run(|| Instant::now() >= end)));
         }
         let ended =

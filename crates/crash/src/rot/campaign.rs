@@ -3,12 +3,9 @@
 //! file (the catalog, clock or lock file) has a round to itself.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -18,6 +15,7 @@ use corelog::internal::CloseError;
 use corelog_format::JOURNAL_DIR;
 use corelog_io::sim::Rng;
 
+use crate::campaign::exit_if_hung;
 use crate::setup::{JournalStats, Setup};
 use crate::stored_names;
 
@@ -73,19 +71,14 @@ pub struct CampaignStats {
 }
 
 /// A failed case.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("{reason}\n  replay with: --case \"{case}\"")]
 pub struct CaseFailure {
     /// The `--case` argument that reproduces the failure. It omits cases of the same round that
     /// damaged only other partitions.
     pub case: String,
     /// A description of the failure.
     pub reason: String,
-}
-
-impl fmt::Display for CaseFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}\n  replay with: --case \"{}\"", self.reason, self.case)
-    }
 }
 
 impl<'a> Campaign<'a> {
@@ -100,17 +93,13 @@ impl<'a> Campaign<'a> {
         seed: u64,
         max_failures: usize,
     ) -> io::Result<Campaign<'a>> {
-        let working_copy = WorkingCopy::new(&reference.dir, scratch)?;
-        let summary =
-            CampaignStats { journal: reference.journal_stats, ..CampaignStats::default() };
-        let rng = Rng::new(seed);
-        let failures = Vec::new();
+        install_panic_counter();
         Ok(Campaign {
             undamaged_dir: reference,
-            working_copy,
-            rng,
-            summary,
-            failures,
+            working_copy: WorkingCopy::new(&reference.dir, scratch)?,
+            rng: Rng::new(seed),
+            summary: CampaignStats { journal: reference.journal_stats, ..CampaignStats::default() },
+            failures: Vec::new(),
             max_failures,
         })
     }
@@ -223,10 +212,10 @@ impl<'a> Campaign<'a> {
             .chain(round.iter().map(|(case, _)| case))
             .map(FaultCase::to_string)
             .collect();
-        let watchdog = Watchdog::start(names.join("\n"));
-        let result = self.run_round(&round, engine_file_case.as_ref());
+        let hangs = format!("one of these cases hangs:\n{}", names.join("\n"));
+        let run = || self.run_round(&round, engine_file_case.as_ref());
+        let result = exit_if_hung(ROUND_TIMEOUT, hangs, run);
         self.failures.extend(result.err());
-        drop(watchdog);
         rest
     }
 
@@ -285,12 +274,7 @@ impl<'a> Campaign<'a> {
             (true, Some(_)) => Setup::random(&mut setups),
         };
         for _ in 0..ENGINE_STARTS_PER_ROUND {
-            if !self.try_open_engine_and_verify(
-                &mut checkers,
-                setup(),
-                engine_file_case,
-                &all_case_names,
-            )? {
+            if !self.open_and_verify(&mut checkers, setup(), engine_file_case, &all_case_names)? {
                 break;
             }
         }
@@ -304,12 +288,7 @@ impl<'a> Campaign<'a> {
             std::fs::create_dir(accept)
                 .map_err(|error| harness_failure(&all_case_names, &error))?;
             checkers.iter_mut().for_each(|(_, checker)| checker.mark_journal_loss_accepted());
-            self.try_open_engine_and_verify(
-                &mut checkers,
-                setup(),
-                engine_file_case,
-                &all_case_names,
-            )?;
+            self.open_and_verify(&mut checkers, setup(), engine_file_case, &all_case_names)?;
         }
         let remains = fault.check_quarantine_and_accept_loss_marker_removal(
             self.undamaged_dir,
@@ -320,7 +299,7 @@ impl<'a> Campaign<'a> {
 
     /// Opens the engine, checks all partitions and closes it. Returns `false` if the engine refused
     /// to open for a valid reason.
-    fn try_open_engine_and_verify(
+    fn open_and_verify(
         &mut self,
         checkers: &mut [(String, PartitionChecker<'_>)],
         setup: Setup,
@@ -411,7 +390,7 @@ fn harness_failure(case: &str, error: &io::Error) -> CaseFailure {
 static ENGINE_PANIC_COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// Installs a panic hook that counts the engine's panics.
-pub(super) fn install_panic_counter() {
+fn install_panic_counter() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
@@ -426,31 +405,4 @@ pub(super) fn install_panic_counter() {
             before(panic);
         }));
     });
-}
-
-/// Exits the process if a round hangs.
-struct Watchdog(Option<(mpsc::Sender<()>, thread::JoinHandle<()>)>);
-
-impl Watchdog {
-    fn start(cases: String) -> Watchdog {
-        install_panic_counter();
-        let (done, ended) = mpsc::channel();
-        let cases = Arc::new(cases);
-        let watch = thread::spawn(move || {
-            if let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(ROUND_TIMEOUT) {
-                eprintln!("one of these cases hangs:\n{cases}");
-                std::process::exit(1);
-            }
-        });
-        Watchdog(Some((done, watch)))
-    }
-}
-
-impl Drop for Watchdog {
-    fn drop(&mut self) {
-        if let Some((done, watch)) = self.0.take() {
-            drop(done);
-            let _ = watch.join();
-        }
-    }
 }

@@ -1,9 +1,10 @@
 //! A test case: one injected fault, with a one-line text form that replays it.
 
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+
+use derive_more::Display;
 
 use super::corruption::Corruption;
 use super::expected_damage::ExpectedDamage;
@@ -12,10 +13,10 @@ use super::journal_fault::JournalFault;
 use super::reference_dir::ReferenceDir;
 
 /// One fault to inject into a data directory. Passing its `Display` form to `--case` reproduces it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
 pub struct FaultCase(pub(super) Fault);
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
 pub(super) enum Fault {
     Corruption(Corruption),
     WholeFile(FileFault),
@@ -64,16 +65,6 @@ impl FaultCase {
             }
             Fault::WholeFile(misplaced) => misplaced.expected_damage_by_partition(reference),
             Fault::Journal(fault) => Some(fault.expected_damage_by_partition(reference)),
-        }
-    }
-}
-
-impl fmt::Display for FaultCase {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            Fault::Corruption(fault) => fault.fmt(f),
-            Fault::WholeFile(misplaced) => misplaced.fmt(f),
-            Fault::Journal(fault) => fault.fmt(f),
         }
     }
 }

@@ -8,12 +8,12 @@ use corelog::error::{AppendError, PollError, storage};
 use corelog::internal::{ControlError, FailureReason, OpenReport, Unavailable};
 use corelog::stats::OpenDamage;
 use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, Poll};
-use corelog_format::BATCH_HEADER_LEN;
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::sim::Rng;
 
 use super::dump_tool::DumpVerdict;
 use super::expected_damage::ExpectedDamage;
-use super::reference_dir::{ReferencePartition, StoredBatch, generate_batch, parse_header};
+use super::reference_dir::{ReferencePartition, StoredBatch, generate_batch};
 
 /// The maximum number of bytes requested per poll.
 const MAX_POLL_BYTES: usize = 1 << 20;
@@ -36,7 +36,7 @@ pub(super) struct PartitionChecker<'a> {
     dump_tool_verdict: DumpVerdict,
     /// The batches that the log must hold: the original ones (with their index) that recovery has
     /// not truncated, and those appended since.
-    expected_batches_with_original_index: Vec<(Option<usize>, StoredBatch)>,
+    expected_batches: Vec<(Option<usize>, StoredBatch)>,
     /// Offsets below this one must not be assigned again.
     first_unassigned_offset: u64,
     /// The highest timestamp assigned so far.
@@ -80,9 +80,7 @@ impl<'a> PartitionChecker<'a> {
             partition,
             allowed_damage,
             dump_tool_verdict: dump_verdict,
-            expected_batches_with_original_index: expected
-                .map(|(number, stored)| (Some(number), stored))
-                .collect(),
+            expected_batches: expected.map(|(number, stored)| (Some(number), stored)).collect(),
             first_unassigned_offset: partition.end_offset(),
             max_timestamp: partition.batches.last().map_or(0, |last| last.base_timestamp),
             batches_appended: 0,
@@ -193,7 +191,7 @@ impl<'a> PartitionChecker<'a> {
         read: &ReadResult,
     ) -> Result<(), Violation> {
         let missing = self
-            .expected_batches_with_original_index
+            .expected_batches
             .iter()
             .filter(|(_, stored)| !read.served_base_offsets.contains(&stored.base_offset));
         let missing = missing.count();
@@ -242,10 +240,7 @@ impl<'a> PartitionChecker<'a> {
     }
 
     fn expected_by_offset(&self) -> BTreeMap<u64, &StoredBatch> {
-        self.expected_batches_with_original_index
-            .iter()
-            .map(|(_, stored)| (stored.base_offset, stored))
-            .collect()
+        self.expected_batches.iter().map(|(_, stored)| (stored.base_offset, stored)).collect()
     }
 
     /// Checks that every expected batch was served, or that its loss is allowed and was reported.
@@ -263,12 +258,9 @@ impl<'a> PartitionChecker<'a> {
                 "its log is intact, but {reported_corrupt:?} were reported as corrupt"
             ));
         }
-        let report = match open_result {
-            PartitionOpenResult::NotClean(report) => Some(*report),
-            _ => None,
-        };
+        let report = report_of(open_result);
         let mut truncated = BTreeSet::new();
-        for (number, stored) in &self.expected_batches_with_original_index {
+        for (number, stored) in &self.expected_batches {
             let base = stored.base_offset;
             if served.contains(&base) {
                 continue;
@@ -302,21 +294,17 @@ impl<'a> PartitionChecker<'a> {
             }
             truncated.insert(base);
         }
-        self.expected_batches_with_original_index
-            .retain(|(_, stored)| !truncated.contains(&stored.base_offset));
+        self.expected_batches.retain(|(_, stored)| !truncated.contains(&stored.base_offset));
         if !truncated.is_empty() {
             self.first_unassigned_offset = read.end_offset;
         }
         Ok(())
     }
 
-    /// Returns the indices in `expected_batches_with_original_index` to look up by timestamp: those
+    /// Returns the indices in `expected_batches` to look up by timestamp: those
     /// near the damage, the first, the last and some random ones.
     fn pick_batches_for_time_lookup(&self, rng: &mut Rng) -> BTreeSet<usize> {
-        let last = match self.expected_batches_with_original_index.len().checked_sub(1) {
-            Some(last) => last,
-            None => return BTreeSet::new(),
-        };
+        let Some(last) = self.expected_batches.len().checked_sub(1) else { return BTreeSet::new() };
         let damaged = self.allowed_damage.damaged_batch_indexes.iter().next().copied();
         let near = damaged.map_or(0..0, |damaged| damaged.saturating_sub(1)..damaged + 3);
         let drawn = (0..RANDOM_TIMESTAMP_LOOKUPS).map(|_| rng.below(last as u64 + 1) as usize);
@@ -331,7 +319,7 @@ impl<'a> PartitionChecker<'a> {
         batch_index: usize,
         read: &ReadResult,
     ) -> Result<(), Violation> {
-        let stored = &self.expected_batches_with_original_index[batch_index].1;
+        let stored = &self.expected_batches[batch_index].1;
         let poll = Poll::timestamp(stored.base_timestamp).max_bytes(1);
         match client.poll(self.partition.id, poll).wait() {
             Ok(records) if records.first_offset() == Some(stored.base_offset) => Ok(()),
@@ -373,7 +361,7 @@ impl<'a> PartitionChecker<'a> {
         self.batches_appended += 1;
         self.max_timestamp = appended.base_timestamp;
         self.first_unassigned_offset = appended.base_offset + u64::from(appended.message_count);
-        self.expected_batches_with_original_index.push((
+        self.expected_batches.push((
             None,
             StoredBatch {
                 segment_base_offset: 0,
@@ -457,8 +445,8 @@ fn check_same_bytes(
     let Some(expected) = expected else {
         return Err(format!("a batch at offset {base} is served unexpectedly"));
     };
-    let is_same = match parse_header(&expected.bytes).map(|header| header.base_timestamp) {
-        Some(time) if time == expected.base_timestamp => expected.bytes == bytes,
+    let is_same = match BatchHeader::parse(&expected.bytes).map(|header| header.base_timestamp) {
+        Ok(time) if time == expected.base_timestamp => expected.bytes == bytes,
         _ => expected.bytes[BATCH_HEADER_LEN..] == bytes[BATCH_HEADER_LEN..],
     };
     match is_same {

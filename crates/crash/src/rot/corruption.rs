@@ -1,6 +1,5 @@
 //! Faults within a file: a flipped bit, or a sector that reads as zeros.
 
-use std::fmt;
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::ops::Range;
@@ -22,9 +21,11 @@ const MANIFEST_OR_CLOCK_SLOT_USED_BYTES: u64 = 96;
 pub(super) const TOP_LEVEL_FILES: [&str; 3] = ["catalog.redb", "clock", "LOCK"];
 
 /// A flipped bit or a zeroed sector in a file.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub(super) enum Corruption {
+    #[display("bit {} {byte} {bit}", file.display())]
     FlippedBit { file: PathBuf, byte: u64, bit: u8 },
+    #[display("sector {} {sector}", file.display())]
     ZeroedSector { file: PathBuf, sector: u64 },
 }
 
@@ -97,19 +98,6 @@ impl Corruption {
     }
 }
 
-impl fmt::Display for Corruption {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Corruption::FlippedBit { file, byte, bit } => {
-                write!(f, "bit {} {byte} {bit}", file.display())
-            }
-            Corruption::ZeroedSector { file, sector } => {
-                write!(f, "sector {} {sector}", file.display())
-            }
-        }
-    }
-}
-
 /// Returns a random corruption of one of a partition's files.
 pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result<FaultCase> {
     let partition = pick_random(&reference.partitions, rng);
@@ -145,7 +133,7 @@ pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result
         return random_case(reference, rng);
     }
     let byte = bytes.start + rng.below(bytes.end - bytes.start);
-    Ok(corruption_case_at_byte(file, byte, zeroes_sector.then_some(()), rng))
+    Ok(corruption_case_at_byte(&file, byte, zeroes_sector, rng))
 }
 
 /// Returns a random corruption of the catalog, clock or lock file.
@@ -167,20 +155,22 @@ pub(super) fn random_top_level_file_case(
             false => byte,
         }
     });
-    let sector = (rng.below(4) == 0).then_some(());
-    Ok(corruption_case_at_byte(file, byte, sector, rng))
+    Ok(corruption_case_at_byte(&file, byte, rng.below(4) == 0, rng))
 }
 
-fn corruption_case_at_byte(
-    file: PathBuf,
-    byte: u64,
-    sector: Option<()>,
-    rng: &mut Rng,
-) -> FaultCase {
-    FaultCase(Fault::Corruption(match sector {
-        Some(()) => Corruption::ZeroedSector { file, sector: byte / SECTOR_BYTES },
-        None => Corruption::FlippedBit { file, byte, bit: rng.below(8) as u8 },
-    }))
+fn corruption_case_at_byte(file: &Path, byte: u64, is_sector: bool, rng: &mut Rng) -> FaultCase {
+    match is_sector {
+        true => zeroed_sector(file, byte / SECTOR_BYTES),
+        false => flipped_bit(file, byte, rng.below(8) as u8),
+    }
+}
+
+fn flipped_bit(file: &Path, byte: u64, bit: u8) -> FaultCase {
+    FaultCase(Fault::Corruption(Corruption::FlippedBit { file: file.to_owned(), byte, bit }))
+}
+
+fn zeroed_sector(file: &Path, sector: u64) -> FaultCase {
+    FaultCase(Fault::Corruption(Corruption::ZeroedSector { file: file.to_owned(), sector }))
 }
 
 /// Returns cases for every bit of the most critical structures (one batch header per segment,
@@ -199,19 +189,14 @@ pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<FaultCase>> 
         let mut bits = |file: &Path, bytes: Range<u64>| {
             let mine = bytes.skip(share.0).step_by(share.1);
             for (byte, bit) in mine.flat_map(|byte| (0..8).map(move |bit| (byte, bit))) {
-                cases.push(FaultCase(Fault::Corruption(Corruption::FlippedBit {
-                    file: file.to_owned(),
-                    byte,
-                    bit,
-                })));
+                cases.push(flipped_bit(file, byte, bit));
             }
         };
         for slot in [0, SLOT_LEN as u64] {
             bits(&partition.manifest_path(), slot..slot + MANIFEST_OR_CLOCK_SLOT_USED_BYTES);
         }
         for (segment_index, (segment, _)) in partition.segment_offsets_and_lens.iter().enumerate() {
-            let of: Vec<_> =
-                partition.batches.iter().filter(|b| b.segment_base_offset == *segment).collect();
+            let of = partition.batches_in(*segment);
             let batch = of[[0, of.len() / 2, of.len() - 1][segment_index.min(2)]];
             let header = (BATCH_HEADER_LEN + FRAME_HEADER_LEN) as u64;
             bits(&partition.log_path(*segment), batch.position..batch.position + header);
@@ -223,19 +208,10 @@ pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<FaultCase>> 
         for (segment, len) in &partition.segment_offsets_and_lens {
             let file = partition.log_path(*segment);
             let sectors = (0..len.div_ceil(SECTOR_BYTES)).skip(share.0).step_by(share.1);
-            cases.extend(sectors.map(|sector| {
-                FaultCase(Fault::Corruption(Corruption::ZeroedSector {
-                    file: file.clone(),
-                    sector,
-                }))
-            }));
+            cases.extend(sectors.map(|sector| zeroed_sector(&file, sector)));
         }
-        let sectors = (0..2 * SLOT_LEN as u64 / SECTOR_BYTES).map(|sector| {
-            FaultCase(Fault::Corruption(Corruption::ZeroedSector {
-                file: partition.manifest_path(),
-                sector,
-            }))
-        });
+        let sectors = (0..2 * SLOT_LEN as u64 / SECTOR_BYTES)
+            .map(|sector| zeroed_sector(&partition.manifest_path(), sector));
         cases.extend(sectors);
     }
     Ok(cases)
@@ -253,10 +229,7 @@ pub(super) fn all_top_level_file_cases(
         let contents = fs::read(reference.dir.join(name))?;
         let sectors = (0..contents.len() as u64).step_by(SECTOR_BYTES as usize);
         for sector in sectors.map(|at| at / SECTOR_BYTES) {
-            cases.push(FaultCase(Fault::Corruption(Corruption::ZeroedSector {
-                file: file.clone(),
-                sector,
-            })));
+            cases.push(zeroed_sector(&file, sector));
         }
         for byte in 0..contents.len() as u64 {
             let bits = match name {
@@ -267,11 +240,7 @@ pub(super) fn all_top_level_file_cases(
             };
             for bit in bits {
                 let bit = if name == "catalog.redb" { rng.below(8) as u8 } else { bit };
-                cases.push(FaultCase(Fault::Corruption(Corruption::FlippedBit {
-                    file: file.clone(),
-                    byte,
-                    bit,
-                })));
+                cases.push(flipped_bit(&file, byte, bit));
             }
         }
     }

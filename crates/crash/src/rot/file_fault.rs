@@ -10,7 +10,7 @@ use std::os::unix::fs::{FileExt, symlink};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
-use corelog_format::{Manifest, SLOT_LEN, Slot, segment_file_name};
+use corelog_format::{SLOT_LEN, Slot, segment_file_name};
 use corelog_io::sim::Rng;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
@@ -29,7 +29,7 @@ pub(super) struct FileFault {
     partition_index: usize,
     /// The segment's index in the partition or, for a top-level file, an index into
     /// `TOP_LEVEL_FILES`.
-    segment_or_top_level_file_index: usize,
+    file_index: usize,
     seed: u64,
 }
 
@@ -80,29 +80,18 @@ enum FileFaultKind {
 }
 
 use FileFaultKind::*;
+use TargetFile::*;
 
 const FAULT_KINDS: [(FileFaultKind, &str, &[TargetFile]); 18] = {
-    const ALL_FILES: &[TargetFile] =
-        &[TargetFile::Log, TargetFile::Index, TargetFile::Manifest, TargetFile::TopLevel];
-    const PARTITION_FILES: &[TargetFile] =
-        &[TargetFile::Log, TargetFile::Index, TargetFile::Manifest, TargetFile::PartitionDir];
-    const LOG_ONLY: &[TargetFile] = &[TargetFile::Log];
+    const ALL_FILES: &[TargetFile] = &[Log, Index, Manifest, TopLevel];
+    const PARTITION_FILES: &[TargetFile] = &[Log, Index, Manifest, PartitionDir];
+    const LOG_ONLY: &[TargetFile] = &[Log];
     [
-        (
-            Missing,
-            "missing",
-            &[
-                TargetFile::Log,
-                TargetFile::Index,
-                TargetFile::Manifest,
-                TargetFile::PartitionDir,
-                TargetFile::TopLevel,
-            ],
-        ),
-        (SwappedWithNextSegment, "swapped", &[TargetFile::Log, TargetFile::Index]),
+        (Missing, "missing", &[Log, Index, Manifest, PartitionDir, TopLevel]),
+        (SwappedWithNextSegment, "swapped", &[Log, Index]),
         (SwappedAcrossPartitions, "swapped-across", PARTITION_FILES),
         (CopiedFromOtherPartition, "foreign", PARTITION_FILES),
-        (ReplacedByOlderVersion, "stale", &[TargetFile::Log, TargetFile::Manifest]),
+        (ReplacedByOlderVersion, "stale", &[Log, Manifest]),
         (Truncated, "cut", ALL_FILES),
         (Emptied, "emptied", ALL_FILES),
         (ZerosAppended, "zeros", ALL_FILES),
@@ -114,17 +103,17 @@ const FAULT_KINDS: [(FileFaultKind, &str, &[TargetFile]); 18] = {
         (SegmentCopyAfterLogEnd, "copy-behind", LOG_ONLY),
         (EmptySegmentAtOverlappingOffset, "empty-inside", LOG_ONLY),
         (HugeSegmentAfterLogEnd, "huge-behind", LOG_ONLY),
-        (StrayFiles, "clutter", &[TargetFile::PartitionDir]),
+        (StrayFiles, "clutter", &[PartitionDir]),
         (SpecialFileAtOverlappingOffset, "odd-inside", LOG_ONLY),
     ]
 };
 
 const TARGET_NAMES: [(TargetFile, &str); 5] = [
-    (TargetFile::Log, "log"),
-    (TargetFile::Index, "index"),
-    (TargetFile::Manifest, "manifest"),
-    (TargetFile::PartitionDir, "partition"),
-    (TargetFile::TopLevel, "engine"),
+    (Log, "log"),
+    (Index, "index"),
+    (Manifest, "manifest"),
+    (PartitionDir, "partition"),
+    (TopLevel, "engine"),
 ];
 
 /// Returns a random case that affects a top-level file (the catalog, clock or lock file) if
@@ -139,17 +128,12 @@ pub(super) fn random_case(
         let target = rng.pick(targets);
         // Pick this case rarely: scanning a file of the maximum segment size takes a second.
         let is_rare = kind == HugeSegmentAfterLogEnd && !rng.once_in(16);
-        if (target == TargetFile::TopLevel) == targets_engine_files && !is_rare {
-            let partition = rng.below(reference.partitions.len() as u64) as usize;
-            let segment = rng.below(3) as usize;
-            let seed = rng.next_u64();
-            return FaultCase(Fault::WholeFile(FileFault {
-                kind,
-                target,
-                partition_index: partition,
-                segment_or_top_level_file_index: segment,
-                seed,
-            }));
+        if (target == TopLevel) == targets_engine_files && !is_rare {
+            let partition_index = rng.index(reference.partitions.len());
+            let file_index = rng.index(3);
+            let fault =
+                FileFault { kind, target, partition_index, file_index, seed: rng.next_u64() };
+            return FaultCase(Fault::WholeFile(fault));
         }
     }
 }
@@ -162,21 +146,15 @@ pub(super) fn all_cases(
 ) -> Vec<FaultCase> {
     let mut cases = Vec::new();
     for (kind, _, targets) in FAULT_KINDS {
-        for target in targets
-            .iter()
-            .copied()
-            .filter(|target| (*target == TargetFile::TopLevel) == targets_engine_files)
+        for target in
+            targets.iter().copied().filter(|target| (*target == TopLevel) == targets_engine_files)
         {
             let partitions = if targets_engine_files { 1 } else { reference.partitions.len() };
-            for (partition, segment) in (0..partitions).flat_map(|p| (0..3).map(move |s| (p, s))) {
+            for (partition_index, file_index) in
+                (0..partitions).flat_map(|p| (0..3).map(move |s| (p, s)))
+            {
                 let seed = rng.next_u64();
-                let one = FileFault {
-                    kind,
-                    target,
-                    partition_index: partition,
-                    segment_or_top_level_file_index: segment,
-                    seed,
-                };
+                let one = FileFault { kind, target, partition_index, file_index, seed };
                 cases.push(FaultCase(Fault::WholeFile(one)));
             }
         }
@@ -190,14 +168,14 @@ impl FileFault {
         let [kind, target, partition, segment, seed] = words[..] else { return None };
         let (kind, _, targets) = *FAULT_KINDS.iter().find(|(_, name, _)| *name == kind)?;
         let (target, _) = *TARGET_NAMES.iter().find(|(_, name)| *name == target)?;
-        let partition = partition.parse().ok()?;
-        let segment = segment.parse().ok()?;
+        let partition_index = partition.parse().ok()?;
+        let file_index = segment.parse().ok()?;
         let seed = seed.parse().ok()?;
         targets.contains(&target).then_some(FileFault {
             kind,
             target,
-            partition_index: partition,
-            segment_or_top_level_file_index: segment,
+            partition_index,
+            file_index,
             seed,
         })
     }
@@ -221,34 +199,31 @@ impl FileFault {
 
     fn segment_base_offset(&self, partition: &ReferencePartition) -> u64 {
         partition.segment_offsets_and_lens
-            [self.segment_or_top_level_file_index % partition.segment_offsets_and_lens.len()]
+            [self.file_index % partition.segment_offsets_and_lens.len()]
         .0
     }
 
     fn next_segment_base_offset(&self, partition: &ReferencePartition) -> u64 {
         partition.segment_offsets_and_lens
-            [(self.segment_or_top_level_file_index + 1) % partition.segment_offsets_and_lens.len()]
+            [(self.file_index + 1) % partition.segment_offsets_and_lens.len()]
         .0
     }
 
     /// Returns the path of the target file in partition `owner`, relative to the data directory.
+    /// If that partition has fewer segments, the index wraps around.
     fn path(&self, owner: &ReferencePartition) -> PathBuf {
         match self.target {
-            TargetFile::Log => owner.log_path(self.segment_base_offset(owner)),
-            TargetFile::Index => owner.index_path(self.segment_base_offset(owner)),
-            TargetFile::Manifest => owner.manifest_path(),
-            TargetFile::PartitionDir => owner.dir.clone(),
-            TargetFile::TopLevel => PathBuf::from(
-                TOP_LEVEL_FILES[self.segment_or_top_level_file_index % TOP_LEVEL_FILES.len()],
-            ),
+            Log => owner.log_path(self.segment_base_offset(owner)),
+            Index => owner.index_path(self.segment_base_offset(owner)),
+            Manifest => owner.manifest_path(),
+            PartitionDir => owner.dir.clone(),
+            TopLevel => PathBuf::from(TOP_LEVEL_FILES[self.file_index % TOP_LEVEL_FILES.len()]),
         }
     }
 
     /// Returns an offset inside the segment that has batches on both sides.
     fn offset_inside_segment(&self, owner: &ReferencePartition) -> u64 {
-        let segment = self.segment_base_offset(owner);
-        let batches: Vec<_> =
-            owner.batches.iter().filter(|b| b.segment_base_offset == segment).collect();
+        let batches = owner.batches_in(self.segment_base_offset(owner));
         let first = batches[0].base_offset;
         let last = batches[batches.len() - 1].base_offset;
         first + 1 + self.seed % (last - first - 1)
@@ -256,7 +231,7 @@ impl FileFault {
 
     pub(super) fn affected_paths(&self, reference: &ReferenceDir) -> Vec<PathBuf> {
         match self.target {
-            TargetFile::TopLevel => vec![self.path(self.target_partition(reference))],
+            TopLevel => vec![self.path(self.target_partition(reference))],
             _ => vec![
                 self.target_partition(reference).dir.clone(),
                 reference.partitions[self.next_partition_index(reference)].dir.clone(),
@@ -268,33 +243,19 @@ impl FileFault {
         let owner = self.target_partition(reference);
         let path = dir.join(self.path(owner));
         let other = &reference.partitions[self.next_partition_index(reference)];
-        // The other partition may have fewer segments, so wrap the index around.
-        let across = dir.join(match self.target {
-            TargetFile::Log | TargetFile::Index => {
-                let there = FileFault {
-                    segment_or_top_level_file_index: self.segment_or_top_level_file_index
-                        % other.segment_offsets_and_lens.len(),
-                    ..self.clone()
-                };
-                there.path(other)
-            }
-            _ => self.path(other),
-        });
+        let across = dir.join(self.path(other));
         let len = || -> io::Result<u64> { Ok(fs::metadata(&path)?.len()) };
         match self.kind {
-            Missing if self.target == TargetFile::PartitionDir => fs::remove_dir_all(path),
+            Missing if self.target == PartitionDir => fs::remove_dir_all(path),
             Missing => fs::remove_file(path),
             SwappedWithNextSegment => {
                 let next = self.next_segment_base_offset(owner);
-                let next = if self.target == TargetFile::Log {
-                    owner.log_path(next)
-                } else {
-                    owner.index_path(next)
-                };
+                let next =
+                    if self.target == Log { owner.log_path(next) } else { owner.index_path(next) };
                 swap(&path, &dir.join(next))
             }
             SwappedAcrossPartitions => swap(&path, &across),
-            CopiedFromOtherPartition if self.target == TargetFile::PartitionDir => {
+            CopiedFromOtherPartition if self.target == PartitionDir => {
                 fs::remove_dir_all(&path)?;
                 fs::create_dir(&path)?;
                 for entry in fs::read_dir(across)? {
@@ -304,7 +265,7 @@ impl FileFault {
                 Ok(())
             }
             CopiedFromOtherPartition => fs::copy(across, path).map(drop),
-            ReplacedByOlderVersion if self.target == TargetFile::Log => {
+            ReplacedByOlderVersion if self.target == Log => {
                 truncate(&path, self.older_segment_version_len(owner))
             }
             ReplacedByOlderVersion => roll_back_manifest(&path),
@@ -349,9 +310,7 @@ impl FileFault {
 
     /// Returns the length of a stale copy of the segment, which ends at a batch boundary.
     fn older_segment_version_len(&self, owner: &ReferencePartition) -> u64 {
-        let segment = self.segment_base_offset(owner);
-        let batches: Vec<_> =
-            owner.batches.iter().filter(|b| b.segment_base_offset == segment).collect();
+        let batches = owner.batches_in(self.segment_base_offset(owner));
         batches[self.seed as usize % batches.len()].position
     }
 
@@ -361,18 +320,14 @@ impl FileFault {
         &self,
         reference: &ReferenceDir,
     ) -> Option<Vec<(usize, ExpectedDamage)>> {
-        if self.target == TargetFile::TopLevel {
+        if self.target == TopLevel {
             return None;
         }
         let owner = self.target_partition(reference);
         let mut all = vec![(self.partition_index, self.expected_damage_in(owner))];
         if self.kind == SwappedAcrossPartitions {
-            all.push((
-                self.next_partition_index(reference),
-                self.expected_damage_in(
-                    &reference.partitions[self.next_partition_index(reference)],
-                ),
-            ));
+            let next = self.next_partition_index(reference);
+            all.push((next, self.expected_damage_in(&reference.partitions[next])));
         }
         Some(all)
     }
@@ -381,37 +336,34 @@ impl FileFault {
         let mut expect = ExpectedDamage { may_report_errors: true, ..ExpectedDamage::default() };
         let segment = self.segment_base_offset(owner);
         match (self.kind, self.target) {
-            (Missing, TargetFile::PartitionDir) => {
+            (Missing, PartitionDir) => {
                 expect.damaged_batch_indexes = (0..owner.batches.len()).collect();
                 expect.may_fail_to_open = true;
             }
-            (
-                SwappedAcrossPartitions | CopiedFromOtherPartition,
-                TargetFile::Manifest | TargetFile::PartitionDir,
-            ) => expect.may_fail_to_open = true,
-            (ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo, TargetFile::Manifest) => {
+            (SwappedAcrossPartitions | CopiedFromOtherPartition, Manifest | PartitionDir) => {
+                expect.may_fail_to_open = true
+            }
+            (ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo, Manifest) => {
                 expect.may_fail_to_open = true
             }
             (ZerosAppended | GarbageAppended, _)
-                if segment == owner.active_segment_base_offset()
-                    && self.target == TargetFile::Log =>
+                if segment == owner.active_segment_base_offset() && self.target == Log =>
             {
                 expect.may_truncate_from_batch = Some(owner.batches.len());
             }
-            (Missing | CopiedFromOtherPartition | SwappedAcrossPartitions, TargetFile::Log) => {
+            (Missing | Emptied | CopiedFromOtherPartition | SwappedAcrossPartitions, Log) => {
                 expect.add_whole_segment(owner, segment)
             }
-            (SwappedWithNextSegment, TargetFile::Log) => {
+            (SwappedWithNextSegment, Log) => {
                 expect.add_whole_segment(owner, segment);
                 expect.add_whole_segment(owner, self.next_segment_base_offset(owner));
             }
-            (ReplacedByOlderVersion, TargetFile::Log) => expect.add_byte_range(
+            (ReplacedByOlderVersion, Log) => expect.add_byte_range(
                 owner,
                 segment,
                 self.older_segment_version_len(owner)..u64::MAX,
             ),
-            (Emptied, TargetFile::Log) => expect.add_byte_range(owner, segment, 0..u64::MAX),
-            (Truncated, TargetFile::Log) => {
+            (Truncated, Log) => {
                 let len = owner
                     .segment_offsets_and_lens
                     .iter()
@@ -419,7 +371,7 @@ impl FileFault {
                     .map_or(1, |l| l.1);
                 expect.add_byte_range(owner, segment, self.seed % len.max(1)..u64::MAX);
             }
-            (ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo, TargetFile::Log) => {
+            (ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo, Log) => {
                 expect.add_whole_segment(owner, segment);
                 // The log cannot continue if the active segment's name is taken by something else.
                 expect.may_fail_to_open = segment == owner.active_segment_base_offset();
@@ -436,12 +388,12 @@ impl FileFault {
                     hidden.filter(|(_, b)| b.segment_base_offset == segment && b.end_offset > from);
                 expect.damaged_batch_indexes = hidden.map(|(number, _)| number).collect();
             }
-            (Missing, TargetFile::Index | TargetFile::Manifest)
+            (Missing, Index | Manifest)
             | (
                 SwappedWithNextSegment | SwappedAcrossPartitions | CopiedFromOtherPartition,
-                TargetFile::Index,
+                Index,
             )
-            | (ReplacedByOlderVersion, TargetFile::Manifest)
+            | (ReplacedByOlderVersion, Manifest)
             | (
                 Truncated
                 | Emptied
@@ -469,7 +421,7 @@ impl FileFault {
                 | ReplacedBySymlink
                 | ReplacedByFifo
         );
-        expect.may_lose_batches_silently = is_gone && self.target == TargetFile::Log;
+        expect.may_lose_batches_silently = is_gone && self.target == Log;
         expect
     }
 }
@@ -484,11 +436,7 @@ impl fmt::Display for FileFault {
             .iter()
             .find(|(target, _)| *target == self.target)
             .map_or("", |(_, name)| name);
-        write!(
-            f,
-            "{kind} {target} {} {} {}",
-            self.partition_index, self.segment_or_top_level_file_index, self.seed
-        )
+        write!(f, "{kind} {target} {} {} {}", self.partition_index, self.file_index, self.seed)
     }
 }
 
@@ -516,7 +464,8 @@ fn create_fifo(path: &Path) -> io::Result<()> {
 fn roll_back_manifest(path: &Path) -> io::Result<()> {
     let bytes = fs::read(path)?;
     let (a, b) = bytes.split_at(SLOT_LEN);
-    let newer = Manifest::pick(a, b).map_err(io::Error::other)?.map(|(_, slot)| slot);
+    let newer =
+        corelog_format::Manifest::pick(a, b).map_err(io::Error::other)?.map(|(_, slot)| slot);
     let (older, at) = match newer {
         Some(Slot::B) => (a, SLOT_LEN as u64),
         _ => (b, 0),

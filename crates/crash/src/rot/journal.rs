@@ -109,14 +109,8 @@ impl UndamagedJournal {
             });
         }
         let is_owned = |batch_index: &usize| partitions[*batch_index].id.owner(shards) == shard;
-        let partitions = (0..partitions.len()).filter(is_owned).collect();
-        let next_group = (!head.is_closed).then(|| byte(scan.end));
-        Ok(UndamagedJournal {
-            file,
-            bytes,
-            partition_indexes: partitions,
-            records,
-            next_write_position: next_group,
-        })
+        let partition_indexes = (0..partitions.len()).filter(is_owned).collect();
+        let next_write_position = (!head.is_closed).then(|| byte(scan.end));
+        Ok(UndamagedJournal { file, bytes, partition_indexes, records, next_write_position })
     }
 }

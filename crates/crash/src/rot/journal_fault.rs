@@ -70,22 +70,25 @@ enum JournalFaultKind {
     BitFlipAnywhereInRing,
 }
 
+use JournalFaultKind::*;
+use RecordState::*;
+
 const FAULT_KINDS: [(JournalFaultKind, &str); 15] = [
-    (JournalFaultKind::FileRemoved, "removed"),
-    (JournalFaultKind::BitFlipInOneFileHeaderCopy, "slot"),
-    (JournalFaultKind::BitFlipInBothFileHeaderCopies, "head"),
-    (JournalFaultKind::BitFlipInUndrainedBatch, "batch"),
-    (JournalFaultKind::BitFlipInLastBatch, "last-batch"),
-    (JournalFaultKind::BitFlipInDrainedBatch, "drained-batch"),
-    (JournalFaultKind::BitFlipInRecordHeader, "record-header"),
-    (JournalFaultKind::BitFlipInLastRecordHeader, "last-record-header"),
-    (JournalFaultKind::BitFlipInWriteGroupHeader, "group-header"),
-    (JournalFaultKind::BitFlipInLastWriteGroupHeader, "last-group-header"),
-    (JournalFaultKind::ZeroedSector, "sector"),
-    (JournalFaultKind::TruncatedInsideRecord, "truncated"),
-    (JournalFaultKind::TruncatedBeforeRing, "emptied"),
-    (JournalFaultKind::ZeroedFileHeader, "blank-head"),
-    (JournalFaultKind::BitFlipAnywhereInRing, "ring"),
+    (FileRemoved, "removed"),
+    (BitFlipInOneFileHeaderCopy, "slot"),
+    (BitFlipInBothFileHeaderCopies, "head"),
+    (BitFlipInUndrainedBatch, "batch"),
+    (BitFlipInLastBatch, "last-batch"),
+    (BitFlipInDrainedBatch, "drained-batch"),
+    (BitFlipInRecordHeader, "record-header"),
+    (BitFlipInLastRecordHeader, "last-record-header"),
+    (BitFlipInWriteGroupHeader, "group-header"),
+    (BitFlipInLastWriteGroupHeader, "last-group-header"),
+    (ZeroedSector, "sector"),
+    (TruncatedInsideRecord, "truncated"),
+    (TruncatedBeforeRing, "emptied"),
+    (ZeroedFileHeader, "blank-head"),
+    (BitFlipAnywhereInRing, "ring"),
 ];
 
 /// Returns the `nth` random journal case. The fault kinds rotate, so even a short campaign covers
@@ -118,7 +121,7 @@ struct JournalDamage {
     record_states: Vec<RecordState>,
     /// Set if some loss cannot be attributed to a partition: the index of the first record after
     /// that loss.
-    first_record_after_unattributable_loss: Option<usize>,
+    first_record_after_loss: Option<usize>,
 }
 
 impl JournalFault {
@@ -145,7 +148,7 @@ impl JournalFault {
     pub(super) fn apply(&self, reference: &ReferenceDir, dir: &Path) -> io::Result<()> {
         let path = dir.join(self.file(reference));
         match self.kind {
-            JournalFaultKind::FileRemoved => fs::remove_file(path),
+            FileRemoved => fs::remove_file(path),
             _ => fs::write(path, self.file_contents_after_fault(reference)),
         }
     }
@@ -161,18 +164,15 @@ impl JournalFault {
             let batches = &reference.partitions[record.partition_index].batches;
             let is_drained = batches[record.batch_index].is_in_segment();
             match self.kind {
-                JournalFaultKind::BitFlipInUndrainedBatch => !is_drained,
-                JournalFaultKind::BitFlipInLastBatch => {
-                    !is_drained && record.batch_index + 1 == batches.len()
-                }
-                JournalFaultKind::BitFlipInDrainedBatch => is_drained,
+                BitFlipInUndrainedBatch => !is_drained,
+                BitFlipInLastBatch => !is_drained && record.batch_index + 1 == batches.len(),
+                BitFlipInDrainedBatch => is_drained,
                 _ => true,
             }
         };
         let candidates: Vec<&RecordLocation> = records.iter().filter(is_candidate).collect();
         match self.kind {
-            JournalFaultKind::BitFlipInLastRecordHeader
-            | JournalFaultKind::BitFlipInLastWriteGroupHeader => records.last(),
+            BitFlipInLastRecordHeader | BitFlipInLastWriteGroupHeader => records.last(),
             _ => (!candidates.is_empty()).then(|| rng.pick(&candidates)),
         }
     }
@@ -185,42 +185,31 @@ impl JournalFault {
         let target = self.target_record(reference, &mut rng);
         let mut within = |range: Range<usize>| range.start + rng.below(range.len() as u64) as usize;
         let target_range = match (self.kind, target) {
-            (JournalFaultKind::BitFlipAnywhereInRing, _) | (_, None) => ring,
-            (
-                JournalFaultKind::BitFlipInRecordHeader
-                | JournalFaultKind::BitFlipInLastRecordHeader,
-                Some(record),
-            ) => record.record_header_range.clone(),
-            (
-                JournalFaultKind::BitFlipInWriteGroupHeader
-                | JournalFaultKind::BitFlipInLastWriteGroupHeader,
-                Some(one),
-            ) => one.write_group_header_range.clone(),
-            (
-                JournalFaultKind::ZeroedSector | JournalFaultKind::TruncatedInsideRecord,
-                Some(one),
-            ) => one.record_header_range.start..one.batch_byte_range.end,
+            (BitFlipAnywhereInRing, _) | (_, None) => ring,
+            (BitFlipInRecordHeader | BitFlipInLastRecordHeader, Some(record)) => {
+                record.record_header_range.clone()
+            }
+            (BitFlipInWriteGroupHeader | BitFlipInLastWriteGroupHeader, Some(one)) => {
+                one.write_group_header_range.clone()
+            }
+            (ZeroedSector | TruncatedInsideRecord, Some(one)) => {
+                one.record_header_range.start..one.batch_byte_range.end
+            }
             (_, Some(record)) => record.batch_byte_range.clone(),
         };
         let at = within(target_range);
         let bit = 1 << within(0..8);
         let field = within(0..FILE_HEADER_USED_BYTES);
         match self.kind {
-            JournalFaultKind::FileRemoved => bytes.clear(),
-            JournalFaultKind::BitFlipInOneFileHeaderCopy => {
-                bytes[within(0..2) * SLOT_LEN + field] ^= bit
-            }
-            JournalFaultKind::BitFlipInBothFileHeaderCopies => {
+            FileRemoved => bytes.clear(),
+            BitFlipInOneFileHeaderCopy => bytes[within(0..2) * SLOT_LEN + field] ^= bit,
+            BitFlipInBothFileHeaderCopies => {
                 [0, SLOT_LEN].into_iter().for_each(|slot| bytes[slot + field] ^= bit)
             }
-            JournalFaultKind::ZeroedFileHeader => bytes[..RING_START_POSITION].fill(0),
-            JournalFaultKind::ZeroedSector => {
-                bytes[at / SECTOR_BYTES * SECTOR_BYTES..][..SECTOR_BYTES].fill(0)
-            }
-            JournalFaultKind::TruncatedInsideRecord => bytes.truncate(at),
-            JournalFaultKind::TruncatedBeforeRing => {
-                bytes.truncate([0, 100, RING_START_POSITION][within(0..3)])
-            }
+            ZeroedFileHeader => bytes[..RING_START_POSITION].fill(0),
+            ZeroedSector => bytes[at / SECTOR_BYTES * SECTOR_BYTES..][..SECTOR_BYTES].fill(0),
+            TruncatedInsideRecord => bytes.truncate(at),
+            TruncatedBeforeRing => bytes.truncate([0, 100, RING_START_POSITION][within(0..3)]),
             _ => bytes[at] ^= bit,
         }
         bytes
@@ -253,11 +242,11 @@ impl JournalFault {
             record_states.push(
                 match is_head_lost || broken_group == Some(&record.write_group_header_range) {
                     true if !is_head_lost && hidden_group != broken_group => {
-                        RecordState::RecoverableDespiteBadHeader
+                        RecoverableDespiteBadHeader
                     }
-                    true => RecordState::DamagedBeyondIdentification,
-                    false if is_changed(&record.batch_byte_range) => RecordState::BatchDamaged,
-                    false => RecordState::Intact,
+                    true => DamagedBeyondIdentification,
+                    false if is_changed(&record.batch_byte_range) => BatchDamaged,
+                    false => Intact,
                 },
             );
         }
@@ -270,18 +259,11 @@ impl JournalFault {
             false => record_states
                 .iter()
                 .rposition(|state| {
-                    matches!(
-                        state,
-                        RecordState::RecoverableDespiteBadHeader
-                            | RecordState::DamagedBeyondIdentification
-                    )
+                    matches!(state, RecoverableDespiteBadHeader | DamagedBeyondIdentification)
                 })
                 .map(|at| at + 1),
         };
-        JournalDamage {
-            record_states,
-            first_record_after_unattributable_loss: first_record_after_loss,
-        }
+        JournalDamage { record_states, first_record_after_loss }
     }
 
     /// Returns the expected damage for each partition.
@@ -290,23 +272,19 @@ impl JournalFault {
         reference: &ReferenceDir,
     ) -> Vec<(usize, ExpectedDamage)> {
         let journal = self.journal(reference);
-        let JournalDamage {
-            record_states,
-            first_record_after_unattributable_loss: first_record_after_loss,
-        } = self.assess_damage(reference);
+        let JournalDamage { record_states, first_record_after_loss } =
+            self.assess_damage(reference);
         let of = |number: usize| {
             let batches = &reference.partitions[number].batches;
             let own =
                 || journal.records.iter().enumerate().filter(|(_, r)| r.partition_index == number);
-            let last_known = own()
-                .rfind(|(at, _)| record_states[*at] != RecordState::DamagedBeyondIdentification);
+            let last_known =
+                own().rfind(|(at, _)| record_states[*at] != DamagedBeyondIdentification);
             let last_known = last_known.map(|(at, _)| at);
             let mut expect = ExpectedDamage::default();
             for (at, record) in own() {
-                if matches!(
-                    record_states[at],
-                    RecordState::Intact | RecordState::RecoverableDespiteBadHeader
-                ) || batches[record.batch_index].is_in_segment()
+                if matches!(record_states[at], Intact | RecoverableDespiteBadHeader)
+                    || batches[record.batch_index].is_in_segment()
                 {
                     continue;
                 }
@@ -333,10 +311,8 @@ impl JournalFault {
         reference: &ReferenceDir,
         dir: &Path,
     ) -> Result<(), String> {
-        let JournalDamage {
-            record_states,
-            first_record_after_unattributable_loss: first_record_after_loss,
-        } = self.assess_damage(reference);
+        let JournalDamage { record_states, first_record_after_loss } =
+            self.assess_damage(reference);
         let dir = dir.join(JOURNAL_DIR);
         let damaged = self.file_contents_after_fault(reference);
         if dir.join(ACCEPT_LOSS_MARKER_DIR).exists() {
@@ -346,8 +322,7 @@ impl JournalFault {
         }
         let files = fs::read_dir(dir.join("quarantine")).into_iter().flatten().flatten();
         let kept: Vec<_> = files.map(|file| fs::read(file.path()).unwrap_or_default()).collect();
-        let is_damaged =
-            first_record_after_loss.is_some() || record_states.contains(&RecordState::BatchDamaged);
+        let is_damaged = first_record_after_loss.is_some() || record_states.contains(&BatchDamaged);
         let expected = Vec::from_iter((is_damaged && !damaged.is_empty()).then_some(damaged));
         match kept == expected {
             true => Ok(()),

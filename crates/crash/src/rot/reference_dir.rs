@@ -6,17 +6,18 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corelog::error::AppendError;
 use corelog::{Ack, Client, Engine, PartitionId, TopicConfig};
 use corelog_format::{
-    BATCH_HEADER_LEN, BatchHeader, ClockRecord, FileKind, JOURNAL_BATCH_BYTES, Manifest, Mark,
-    SLOT_LEN, UnverifiedBatch, first_nonzero, parse_file_name,
+    BATCH_HEADER_LEN, ClockRecord, FileKind, JOURNAL_BATCH_BYTES, Manifest, Mark, SLOT_LEN,
+    UnverifiedBatch, first_nonzero, parse_file_name,
 };
 
 use crate::batch_generator::{BatchGenerator, BatchKey};
+use crate::ledger::{now_us, to_json};
 use crate::runtime;
 use crate::setup::{JournalStats, Setup};
 
@@ -46,12 +47,22 @@ const JOURNAL_HEADER_UPDATE_TIMEOUT: Duration = Duration::from_secs(30);
 const NOT_IN_ANY_SEGMENT: u64 = u64::MAX;
 
 /// How the process that wrote the reference directory ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum WriterExit {
     /// The engine was closed.
     Clean,
     /// The process was killed after all appends were acknowledged.
     Killed,
+}
+
+impl WriterExit {
+    /// The value of `--ending`.
+    pub fn name(self) -> &'static str {
+        match self {
+            WriterExit::Clean => "clean",
+            WriterExit::Killed => "killed",
+        }
+    }
 }
 
 /// An undamaged, idle data directory, and its parsed contents.
@@ -104,24 +115,11 @@ impl StoredBatch {
 /// Returns the stream id, topic id and configuration of each topic.
 fn stream_topic_ids_and_configs() -> [(u32, u32, TopicConfig); 3] {
     let small = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
-    [
-        (0, 0, TopicConfig { partitions: 3, ..small.clone() }),
-        (
-            0,
-            1,
-            TopicConfig { partitions: 3, enforce_fsync: true, index_step: 4096, ..small.clone() },
-        ),
-        (
-            1,
-            0,
-            TopicConfig {
-                partitions: 2,
-                preallocate_segments: true,
-                index_step: 16 << 10,
-                ..small
-            },
-        ),
-    ]
+    let plain = TopicConfig { partitions: 3, ..small.clone() };
+    let synced = TopicConfig { enforce_fsync: true, index_step: 4096, ..plain.clone() };
+    let preallocated =
+        TopicConfig { partitions: 2, preallocate_segments: true, index_step: 16 << 10, ..small };
+    [(0, 0, plain), (0, 1, synced), (1, 0, preallocated)]
 }
 
 fn partition_ids() -> Vec<PartitionId> {
@@ -165,7 +163,7 @@ pub fn write_reference_dir(
     ending: WriterExit,
     journal: bool,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros() as u64;
+    let now = now_us();
     // With journals, do not set the engine's clock ahead. Until the system clock caught up, the
     // timestamps would barely advance, so the engine would see all batches as one burst, and bursts
     // bypass the journal.
@@ -187,11 +185,10 @@ pub fn write_reference_dir(
     append(&client, 0..BATCHES_PER_PARTITION - TAIL_BATCH_COUNT)?;
     std::thread::sleep(DURABLE_MARK_CATCH_UP_TIME);
     append(&client, BATCHES_PER_PARTITION - TAIL_BATCH_COUNT..BATCHES_PER_PARTITION)?;
-    let JournalStats { journaled_batches: batches, wraparounds: laps, .. } =
-        JournalStats::current(&client).unwrap_or_default();
+    let journal_stats = to_json(&JournalStats::current(&client).unwrap_or_default());
     if ending == WriterExit::Clean {
         engine.close_blocking()?;
-        println!("written {batches} {laps}");
+        println!("{journal_stats}");
         return Ok(());
     }
     let deadline = Instant::now() + JOURNAL_HEADER_UPDATE_TIMEOUT;
@@ -203,7 +200,7 @@ pub fn write_reference_dir(
             std::thread::sleep(Duration::from_millis(100));
         }
     }
-    println!("written {batches} {laps}");
+    println!("{journal_stats}");
     io::stdout().flush()?;
     wait_to_be_killed(engine)
 }
@@ -255,15 +252,11 @@ impl ReferenceDir {
         program: &Path,
     ) -> io::Result<ReferenceDir> {
         let dir = parent.join("pristine");
-        let end = match ending {
-            WriterExit::Clean => "clean",
-            WriterExit::Killed => "killed",
-        };
         let mut child = Command::new(program)
             .arg(runtime::command_line_flag())
             .arg("write")
             .arg(&dir)
-            .arg(end)
+            .arg(ending.name())
             .args(journal.then_some("--journal"))
             .stdout(Stdio::piped())
             .spawn()?;
@@ -273,15 +266,8 @@ impl ReferenceDir {
             child.kill()?;
         }
         let status = child.wait()?;
-        let counts = line.trim_end().strip_prefix("written ").and_then(|rest| rest.split_once(' '));
-        let counts = counts.and_then(|(a, b)| a.parse().ok().zip(b.parse().ok()));
-        match (read_result, counts) {
-            (Some(Ok(_)), Some((batches, laps))) => ReferenceDir::read(
-                dir,
-                journal,
-                ending,
-                JournalStats { journaled_batches: batches, wraparounds: laps, replayed_batches: 0 },
-            ),
+        match (read_result, serde_json::from_str(&line)) {
+            (Some(Ok(_)), Ok(stats)) => ReferenceDir::read(dir, journal, ending, stats),
             _ => Err(io::Error::other(format!("the writing child ended early: {status}"))),
         }
     }
@@ -405,13 +391,12 @@ impl ReferencePartition {
         self.segment_offsets_and_lens.last().map_or(0, |(first, _)| *first)
     }
 
+    pub(super) fn batches_in(&self, segment: u64) -> Vec<&StoredBatch> {
+        self.batches.iter().filter(|batch| batch.segment_base_offset == segment).collect()
+    }
+
     /// Returns the byte position after the segment's last batch.
     pub(super) fn segment_end_position(&self, segment: u64) -> u64 {
-        let of = self.batches.iter().filter(|batch| batch.segment_base_offset == segment);
-        of.map(StoredBatch::end_position).max().unwrap_or(0)
+        self.batches_in(segment).last().map_or(0, |last| last.end_position())
     }
-}
-
-pub(super) fn parse_header(bytes: &[u8]) -> Option<BatchHeader> {
-    BatchHeader::parse(bytes).ok()
 }

@@ -16,26 +16,12 @@ pub(super) struct WorkingCopy {
     original_entries: BTreeMap<PathBuf, Option<Metadata>>,
 }
 
-/// Metadata that changes whenever a file is modified. Unlike the mtime, the ctime cannot be set
-/// back.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct FileFingerprint {
-    inode: u64,
-    len: u64,
-    mode: u32,
-    ctime_secs_and_nanos: (i64, i64),
-}
+/// Metadata that changes whenever a file is modified: its inode, length, mode and ctime. Unlike the
+/// mtime, the ctime cannot be set back.
+type FileFingerprint = (u64, u64, u32, i64, i64);
 
-impl FileFingerprint {
-    fn of(meta: &Metadata) -> FileFingerprint {
-        let ctime = (meta.ctime(), meta.ctime_nsec());
-        FileFingerprint {
-            inode: meta.ino(),
-            len: meta.len(),
-            mode: meta.mode(),
-            ctime_secs_and_nanos: ctime,
-        }
-    }
+fn fingerprint(meta: &Metadata) -> FileFingerprint {
+    (meta.ino(), meta.len(), meta.mode(), meta.ctime(), meta.ctime_nsec())
 }
 
 impl WorkingCopy {
@@ -69,7 +55,7 @@ impl WorkingCopy {
         for (path, meta) in &there {
             let is_right = match (self.original_entries.get(path), meta) {
                 (Some(Some(_)), Some(meta)) => {
-                    self.fingerprints_when_copied.get(path) == Some(&FileFingerprint::of(meta))
+                    self.fingerprints_when_copied.get(path) == Some(&fingerprint(meta))
                 }
                 (Some(None), None) => true,
                 _ => false,
@@ -92,7 +78,7 @@ impl WorkingCopy {
             } else if !full.exists() || !self.fingerprints_when_copied.contains_key(path) {
                 fs::copy(self.original_dir.join(path), &full)?;
                 self.fingerprints_when_copied
-                    .insert(path.clone(), FileFingerprint::of(&full.symlink_metadata()?));
+                    .insert(path.clone(), fingerprint(&full.symlink_metadata()?));
             }
         }
         Ok(())

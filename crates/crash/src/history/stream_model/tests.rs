@@ -124,14 +124,17 @@ fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
             assert!(
                 requested.accepts_snapshot_after(crash, &before)
                     && requested.accepts_snapshot_after(crash, &after),
-                "{change}"
+                "{change:?}"
             );
             assert!(
                 done.accepts_snapshot_after(crash, &after)
                     && !done.accepts_snapshot_after(crash, &before),
-                "{change} undone"
+                "{change:?} undone"
             );
-            assert!(!fixture.accepts_snapshot_after(crash, &after), "{change} was never requested");
+            assert!(
+                !fixture.accepts_snapshot_after(crash, &after),
+                "{change:?} was never requested"
+            );
         }
     }
     // A partly applied change is rejected.

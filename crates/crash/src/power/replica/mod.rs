@@ -15,5 +15,10 @@ mod process;
 mod round;
 mod script;
 
-pub use process::{run_recorded_replica, verify_after_power_cut};
-pub use round::{ReplicaStats, has_saved_image, replay_saved_failure, run_round};
+pub use process::run_recorded_replica;
+pub(super) use process::verify_after_power_cut;
+pub use round::{ReplicaStats, run_round};
+
+pub(super) fn step_count(seed: u64) -> usize {
+    script::Script::generate(seed).steps.len()
+}

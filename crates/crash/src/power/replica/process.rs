@@ -93,7 +93,7 @@ fn run_script(script: &Script, dir: &Path) -> BoxResult {
 ///
 /// # Errors
 /// The first violated guarantee.
-pub fn verify_after_power_cut(
+pub(crate) fn verify_after_power_cut(
     seed: u64,
     dir: &Path,
     steps_acked: usize,

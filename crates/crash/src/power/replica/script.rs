@@ -145,11 +145,9 @@ impl Script {
 /// new batch exactly overwrites a truncated one. If the truncation was not durable, the next old
 /// batch then looks like a valid continuation of the log, which exposes the bug.
 pub(super) fn batch(id: u128, offset: u64) -> Vec<u8> {
-    let mut builder = BatchBuilder::new();
     let payload = vec![id as u8; PAYLOAD_BYTES];
     let message = Message::new(&payload).id(id).origin_timestamp(1);
-    builder.push(message).expect("far below the limits of a batch");
-    let mut bytes = builder.finish().expect("it has a message");
+    let mut bytes = BatchBuilder::build([message]).expect("far below the limits of a batch");
     stamp(&mut bytes, PARTITION, offset, offset + 1).expect("a valid batch");
     bytes
 }
