@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use corelog::error::{PollError, storage};
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
-use corelog_crash::checker::small_limits;
+use corelog_crash::checker::small_engine_builder;
 use corelog_crash::topics::create_topic;
 use corelog_dump::{Verdict, repair, verdicts};
 use corelog_format::segment_file_name;
@@ -27,17 +27,12 @@ fn partition_dir(dir: &Path) -> PathBuf {
 }
 
 fn open(dir: &Path) -> Engine {
-    let builder = Engine::builder(dir).runtime(corelog_crash::runtime::chosen());
-    let builder = builder.shards(1).pin(false).huge_pages(false);
-    builder.limits(small_limits()).open().expect("it opens")
+    small_engine_builder(dir, 1).open().expect("it opens")
 }
 
 fn batch(number: u64) -> Vec<u8> {
-    let mut builder = BatchBuilder::new();
-    for _ in 0..MESSAGES_PER_BATCH {
-        builder.push(Message::new(&[number as u8 + 1; 500])).expect("it fits");
-    }
-    builder.finish().expect("a batch")
+    let payload = [number as u8 + 1; 500];
+    BatchBuilder::build((0..MESSAGES_PER_BATCH).map(|_| Message::new(&payload))).expect("it fits")
 }
 
 /// Writes one partition with batches of equal length, and closes the engine. Returns that length.

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::parse_summary_count;
+use crate::{parse_summary_count, run_harness};
 
 /// The number of rounds per campaign. Fewer would not reach every kind of kill point.
 /// `scripts/kill.sh` runs more.
@@ -15,26 +15,16 @@ const JOURNAL_ROUNDS: u64 = 32;
 
 /// Runs the program and returns its summary. The seeds are arbitrary but fixed, so that a failure
 /// can recur.
-fn run_corelog_kill(name: &str, seed: u64, rounds: u64, options: &[&str]) -> String {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kills").join(name);
-    std::fs::create_dir_all(&dir).expect("the target is writable");
-    let output = Command::new(env!("CARGO_BIN_EXE_corelog-kill"))
-        .arg("--dir")
-        .arg(&dir)
-        .arg(format!("--rounds={rounds}"))
-        .arg(format!("--seed={seed}"))
-        .args(options)
-        .output()
-        .expect("the program starts");
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stdout}\n{stderr}");
+fn run_corelog_kill(seed: u64, rounds: u64, options: &[&str]) -> String {
+    let limits = [format!("--rounds={rounds}"), format!("--seed={seed}")];
+    let args = [&[&limits[0][..], &limits[1]], options].concat();
+    let stdout = run_harness(env!("CARGO_BIN_EXE_corelog-kill"), &args);
     assert!(stdout.starts_with(&format!("{rounds} rounds\n")), "{stdout}");
-    stdout.into_owned()
+    stdout
 }
 
-fn check_kill_campaign(name: &str, seed: u64, options: &[&str]) {
-    let stdout = run_corelog_kill(name, seed, ROUNDS_PER_CAMPAIGN, options);
+fn check_kill_campaign(seed: u64, options: &[&str]) {
+    let stdout = run_corelog_kill(seed, ROUNDS_PER_CAMPAIGN, options);
     // The campaign only proves something if it reached every kill point and had data to recover.
     for reached in [
         "runs ended after an acknowledgement",
@@ -54,12 +44,12 @@ fn check_kill_campaign(name: &str, seed: u64, options: &[&str]) {
 
 #[test]
 fn acknowledged_appends_survive_kills_on_two_shards() {
-    check_kill_campaign("two", 1_000, &["--shards=2"]);
+    check_kill_campaign(1_000, &["--shards=2"]);
 }
 
 #[test]
 fn acknowledged_appends_survive_kills_on_glommio() {
-    check_kill_campaign("glommio", 3_000, &["--shards=2", "--runtime=glommio"]);
+    check_kill_campaign(3_000, &["--shards=2", "--runtime=glommio"]);
 }
 
 #[test]
@@ -71,12 +61,12 @@ fn acknowledged_data_survives_kills_without_io_uring() {
 
 #[test]
 fn acknowledged_appends_survive_kills_on_one_shard_with_more_producers() {
-    check_kill_campaign("one", 2_000, &["--shards=1", "--producers=2", "--partitions=1"]);
+    check_kill_campaign(2_000, &["--shards=1", "--producers=2", "--partitions=1"]);
 }
 
 fn check_kill_campaign_with_journals(runtime: &str, seed: u64) {
     let options = ["--journal", "--runtime", runtime];
-    let stdout = run_corelog_kill(&format!("journal-{runtime}"), seed, JOURNAL_ROUNDS, &options);
+    let stdout = run_corelog_kill(seed, JOURNAL_ROUNDS, &options);
     assert!(parse_summary_count(&stdout, " batches journaled") > 1_000, "{stdout}");
     assert!(parse_summary_count(&stdout, " laps") > 10, "{stdout}");
     assert!(parse_summary_count(&stdout, " batches replayed") > 0, "{stdout}");
@@ -95,13 +85,6 @@ fn acknowledged_appends_survive_kills_with_journals_on_the_ring_runtime() {
 
 #[test]
 fn conditional_appends_store_each_batch_once_across_kills() {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kills").join("once");
-    std::fs::create_dir_all(&dir).expect("the target is writable");
-    let output = Command::new(env!("CARGO_BIN_EXE_corelog-kill"))
-        .args(["once", "--rounds=40", "--dir"])
-        .arg(dir)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-    assert!(parse_summary_count(&String::from_utf8_lossy(&output.stdout), " of them repeated") > 0);
+    let stdout = run_harness(env!("CARGO_BIN_EXE_corelog-kill"), &["once", "--rounds=40"]);
+    assert!(parse_summary_count(&stdout, " of them repeated") > 0);
 }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use corelog_crash::hostile::FuseDisk;
+use corelog_crash::hostile::{FaultResponse, FileRole, FuseDisk, Op, Rule};
 use tempfile::TempDir;
 
 pub(crate) struct MountedDisk {
@@ -38,4 +38,14 @@ pub(crate) fn mount_disk() -> MountedDisk {
         mount_point,
         _dir: dir,
     }
+}
+
+/// Returns a rule that makes an operation fail.
+pub(crate) const fn fail(op: Op, kind: FileRole, errno: i32) -> Rule {
+    Rule::new(op, kind, FaultResponse::Errno(errno))
+}
+
+/// Returns a rule that makes an operation hang until the faults end.
+pub(crate) const fn hang(op: Op, kind: FileRole) -> Rule {
+    Rule::new(op, kind, FaultResponse::Held { then: None })
 }

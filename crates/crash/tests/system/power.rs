@@ -6,6 +6,8 @@ use std::process::{Command, Output};
 
 use crate::parse_summary_count;
 
+const LOST_ACK: &str = "which was acknowledged";
+
 /// Returns a fresh path for the test's temporary files. The devices themselves are in memory.
 fn fresh_work_dir(name: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("powercut").join(name);
@@ -97,27 +99,30 @@ fn acknowledged_data_survives_power_cuts_with_journals_on_xfs_and_the_ring_runti
 /// acknowledgement, and so must a replay of the saved image.
 #[test]
 fn a_disk_that_ignores_flushes_is_detected_and_its_saved_image_fails_again() {
-    check_lost_flushes_are_detected("lies", &["--lies", "1"]);
+    check_lost_flushes_are_detected("lies", &["--lies=1", "--cuts=40"], LOST_ACK);
 }
 
 #[test]
 fn a_disk_that_ignores_flushes_is_detected_with_journals_enabled() {
-    check_lost_flushes_are_detected("journal-lies", &["--lies", "1", "--journal"]);
+    check_lost_flushes_are_detected(
+        "journal-lies",
+        &["--lies=1", "--cuts=40", "--journal"],
+        LOST_ACK,
+    );
 }
 
-fn check_lost_flushes_are_detected(name: &str, options: &[&str]) {
+fn check_lost_flushes_are_detected(name: &str, options: &[&str], symptom: &str) {
     let work = fresh_work_dir(name);
-    let done =
-        run_corelog_powercut(&[&["run", "--fs", "ext4", "--cuts", "40"], options].concat(), &work);
-    let report = format_output(&done);
-    assert_eq!(done.status.code(), Some(1), "{report}");
-    assert!(report.contains("guarantee violated"), "{report}");
-    assert!(report.contains("which was acknowledged"), "{report}");
+    let assert_fails = |args: &[&str]| {
+        let done = run_corelog_powercut(args, &work);
+        let report = format_output(&done);
+        assert_eq!(done.status.code(), Some(1), "{report}");
+        assert!(report.contains("guarantee violated") && report.contains(symptom), "{report}");
+        report
+    };
+    let report = assert_fails(&[&["run", "--fs", "ext4"], options].concat());
     let kept = report.split("corelog-powercut replay ").nth(1).and_then(|rest| rest.lines().next());
-    let kept = kept.unwrap_or_else(|| panic!("no replay command in: {report}"));
-    let again = run_corelog_powercut(&["replay", kept], &work);
-    assert_eq!(again.status.code(), Some(1), "{}", format_output(&again));
-    assert!(format_output(&again).contains("which was acknowledged"), "{}", format_output(&again));
+    assert_fails(&["replay", kept.unwrap_or_else(|| panic!("no replay command in: {report}"))]);
 }
 
 fn check_replica_power_cuts_on(fs: &str, seed: &str) {
@@ -143,18 +148,9 @@ fn a_truncated_ordinary_log_and_its_backup_survive_power_cuts() {
 
 #[test]
 fn a_replica_disk_that_ignores_flushes_is_detected_and_its_saved_image_fails_again() {
-    let work = fresh_work_dir("replica-lies");
-    let done = run_corelog_powercut(&["run", "--replica", "--fs", "ext4", "--lies", "3"], &work);
-    let report = format_output(&done);
-    let kept = report.split("corelog-powercut replay ").nth(1).and_then(|rest| rest.lines().next());
-    let again =
-        run_corelog_powercut(&["replay", kept.unwrap_or_else(|| panic!("{report}"))], &work);
-    for failed in [done, again] {
-        assert_eq!(failed.status.code(), Some(1), "{}", format_output(&failed));
-        assert!(
-            format_output(&failed).contains("guarantee violated"),
-            "{}",
-            format_output(&failed)
-        );
-    }
+    check_lost_flushes_are_detected(
+        "replica-lies",
+        &["--lies=3", "--replica"],
+        "were acknowledged",
+    );
 }

@@ -6,7 +6,10 @@ use std::process::Command;
 use corelog_crash::rot::{Campaign, FaultCase, ReferenceDir, WriterExit};
 use corelog_testkit::sample_or_full_size;
 
-use crate::parse_summary_count;
+use crate::mounted_disk::temp_dir;
+use crate::{parse_summary_count, run_harness};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_corelog-rot");
 
 /// Cases that once found a bug, or that a random sample may miss.
 const REGRESSION_CASES: &[&str] = &[
@@ -32,14 +35,12 @@ const REGRESSION_CASES: &[&str] = &[
     "fifo engine 0 2 0",
 ];
 
-fn check_bit_rot_campaign(ending: WriterExit, name: &str) {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rot").join(name);
-    let _ = std::fs::remove_dir_all(&dir);
-    std::fs::create_dir_all(&dir).expect("the target is writable");
-    let program = Path::new(env!("CARGO_BIN_EXE_corelog-rot"));
-    let reference =
-        ReferenceDir::create(&dir, ending, false, program).expect("nothing is wrong yet");
-    let mut campaign = Campaign::new(&reference, dir.join("work"), 1, 1).expect("it can be listed");
+fn check_bit_rot_campaign(ending: WriterExit) {
+    let dir = temp_dir();
+    let reference = ReferenceDir::create(dir.path(), ending, false, Path::new(PROGRAM))
+        .expect("nothing is wrong yet");
+    let mut campaign =
+        Campaign::new(&reference, dir.path().join("work"), 1, 1).expect("it can be listed");
     for case in REGRESSION_CASES {
         campaign.run_case(case.parse::<FaultCase>().expect("it is a case's name"));
     }
@@ -48,64 +49,43 @@ fn check_bit_rot_campaign(ending: WriterExit, name: &str) {
     let rounds = sample_or_full_size(10, 24);
     campaign.run_random_cases(rounds, None).expect("the reference directory is readable");
     let failures: Vec<String> = campaign.failures().iter().map(ToString::to_string).collect();
-    assert!(failures.is_empty(), "{name}: {}", failures.join("\n"));
+    assert!(failures.is_empty(), "{ending:?}: {}", failures.join("\n"));
     // The campaign only proves something if it checked enough cases.
     let summary = campaign.summary();
     assert!(summary.cases > REGRESSION_CASES.len() as u64 + 5 * rounds, "{summary:?}");
-    let _ = std::fs::remove_dir_all(&dir);
 }
 
 /// Runs the program instead of the library, because a process can only use one runtime.
 #[test]
 fn corruption_is_reported_and_intact_data_is_served_on_glommio() {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rot").join("glommio");
-    let _ = std::fs::remove_dir_all(&dir);
-    let output = Command::new(env!("CARGO_BIN_EXE_corelog-rot"))
-        .arg("--dir")
-        .arg(&dir)
-        .args(["--rounds=6", "--runtime=glommio"])
-        .output()
-        .expect("the program starts");
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stdout}\n{stderr}");
+    let stdout = run_harness(PROGRAM, &["--rounds=6", "--runtime=glommio"]);
     for ending in ["clean: ", "killed: "] {
         let cases = stdout.split(ending).nth(1).and_then(|rest| rest.split(' ').next());
         let cases: u64 = cases.and_then(|count| count.parse().ok()).expect("a count of cases");
         assert!(cases > 30, "too few cases were checked: {stdout}");
     }
-    let _ = std::fs::remove_dir_all(&dir);
 }
 
 #[test]
 fn corruption_after_a_clean_shutdown_is_reported_and_intact_data_is_served() {
-    check_bit_rot_campaign(WriterExit::Clean, "clean");
+    check_bit_rot_campaign(WriterExit::Clean);
 }
 
 #[test]
 fn corruption_after_a_kill_is_reported_and_intact_data_is_served() {
-    check_bit_rot_campaign(WriterExit::Killed, "killed");
+    check_bit_rot_campaign(WriterExit::Killed);
 }
 
 /// Runs the program with journals. Three rounds in five damage a journal, cycling through the 15
 /// fault kinds.
 fn run_with_journals(ending: &str, runtime: &str, rounds: &str) -> String {
-    let name = format!("journal-{ending}-{runtime}");
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rot").join(name);
-    let output = Command::new(env!("CARGO_BIN_EXE_corelog-rot"))
-        .arg("--dir")
-        .arg(&dir)
-        .args(["--journal", "--ending", ending, "--runtime", runtime, "--rounds", rounds])
-        .output()
-        .expect("the program starts");
-    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{stdout}\n{}", String::from_utf8_lossy(&output.stderr));
+    let args = ["--journal", "--ending", ending, "--runtime", runtime, "--rounds", rounds];
+    let stdout = run_harness(PROGRAM, &args);
     assert!(
         parse_summary_count(&stdout, " batches journaled") > 1_000
             && parse_summary_count(&stdout, " laps") >= 5,
         "{stdout}"
     );
-    let _ = std::fs::remove_dir_all(&dir);
     stdout
 }
 

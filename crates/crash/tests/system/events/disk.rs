@@ -12,11 +12,7 @@ use corelog_testkit::wait::until;
 
 use super::subscriber::{await_event, await_event_matching, events_named};
 use super::support::{PARTITION, batch, builder, open_with_topic, segment_path};
-use crate::mounted_disk::mount_disk;
-
-fn fail_with_errno_rule(op: Op, kind: FileRole, errno: i32) -> Rule {
-    Rule::new(op, kind, FaultResponse::Errno(errno))
-}
+use crate::mounted_disk::{fail, hang, mount_disk};
 
 fn append(client: &Client, len: usize, ack: Ack) -> Result<(), AppendError> {
     client.append(PARTITION, batch(len), ack).wait().map(drop)
@@ -28,28 +24,20 @@ fn a_failed_write_is_logged_even_if_no_caller_waits_for_it() {
     let mounted = mount_disk();
     let (engine, client) = open_with_topic(builder(&mounted.data_dir));
     append(&client, 100, Ack::Durable).expect("a healthy disk");
-    mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Write, FileRole::Log, libc::EIO)]);
+    mounted.disk.inject_faults(&[fail(Op::Write, FileRole::Log, libc::EIO)]);
     append(&client, 100, Ack::Appended).expect("it is in memory");
     let poisoned = await_event(&mounted.data_dir, "partition_poisoned");
-    assert!(
-        poisoned.field_equals("op", "write") && poisoned.field_contains("error", "os error 5"),
-        "{poisoned:?}"
-    );
+    poisoned.assert_field("op", "write").assert_contains("error", "os error 5");
     let ago = i128::from(ledger::now_us()) - i128::from(poisoned.numeric_field("since_us"));
     assert!(Duration::from_secs(60).as_micros() as i128 > ago.abs(), "{ago} us ago");
-    assert!(
-        poisoned.field_equals("path", segment_path(&mounted.data_dir, 0).to_str().expect("UTF-8")),
-        "{poisoned:?}"
-    );
+    poisoned.assert_field("path", segment_path(&mounted.data_dir, 0).to_str().expect("UTF-8"));
     let totals = client.totals().wait().expect("the engine runs");
     assert_eq!((totals.shards[0].poisoned, totals.shards[0].counts.faults), (1, 1));
     mounted.disk.clear_faults();
 
     client.reopen_partition(PARTITION).wait().expect("writes work again");
     let recovered = await_event(&mounted.data_dir, "partition_recovered");
-    assert!(
-        recovered.field_equals("reopened", "true") && recovered.field_equals("read_only", "false")
-    );
+    recovered.assert_field("reopened", "true").assert_field("read_only", "false");
     let totals = client.totals().wait().expect("the engine runs");
     assert_eq!((totals.shards[0].poisoned, totals.shards[0].counts.faults), (0, 1));
     engine.close_blocking().expect("nothing is wrong any more");
@@ -59,10 +47,10 @@ fn a_failed_write_is_logged_even_if_no_caller_waits_for_it() {
 fn a_failed_sync_and_the_following_unclean_shutdown_are_logged() {
     let mounted = mount_disk();
     let (engine, client) = open_with_topic(builder(&mounted.data_dir));
-    mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Fdatasync, FileRole::Log, libc::EIO)]);
+    mounted.disk.inject_faults(&[fail(Op::Fdatasync, FileRole::Log, libc::EIO)]);
     append(&client, 100, Ack::Durable).expect_err("the sync fails");
     let poisoned = await_event(&mounted.data_dir, "partition_poisoned");
-    assert!(poisoned.field_equals("op", "sync"), "{poisoned:?}");
+    poisoned.assert_field("op", "sync");
     assert_eq!(client.totals().wait().expect("the engine runs").shards[0].counts.append_errors, 1);
     mounted.disk.clear_faults();
     let closed = engine.close_blocking();
@@ -80,7 +68,7 @@ fn a_full_disk_and_its_recovery_are_each_logged_once() {
     let mounted = mount_disk();
     let (engine, client) = open_with_topic(builder(&mounted.data_dir));
     append(&client, 100, Ack::Written).expect("a healthy disk");
-    mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Allocate, FileRole::Log, libc::ENOSPC)]);
+    mounted.disk.inject_faults(&[fail(Op::Allocate, FileRole::Log, libc::ENOSPC)]);
     for _ in 0..3 {
         let refused = append(&client, 900_000, Ack::Written).expect_err("there is no room");
         assert!(
@@ -90,10 +78,7 @@ fn a_full_disk_and_its_recovery_are_each_logged_once() {
     }
     let full = await_event(&mounted.data_dir, "storage_full");
     assert_eq!(events_named(&mounted.data_dir, "storage_full").len(), 1);
-    assert!(
-        full.field_contains("path", "streams") && full.field_contains("error", "os error 28"),
-        "{full:?}"
-    );
+    full.assert_contains("path", "streams").assert_contains("error", "os error 28");
     assert!(events_named(&mounted.data_dir, "storage_back").is_empty());
     mounted.disk.clear_faults();
     append(&client, 900_000, Ack::Written).expect("there is room again");
@@ -111,18 +96,15 @@ fn a_failed_segment_creation_is_logged_and_succeeds_later() {
     let (engine, client) = open_with_topic(builder(&mounted.data_dir));
     append(&client, 900_000, Ack::Written).expect("a healthy disk");
     append(&client, 900_000, Ack::Written).expect("the segment's last one");
-    mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Create, FileRole::Log, libc::EMFILE)]);
+    mounted.disk.inject_faults(&[fail(Op::Create, FileRole::Log, libc::EMFILE)]);
     let refused = append(&client, 100, Ack::Written).expect_err("there is no file for it");
     assert!(
         matches!(refused, AppendError::Storage(storage::AppendError::NoSegment(_))),
         "{refused}"
     );
     let event = await_event(&mounted.data_dir, "no_file");
-    assert!(
-        event.field_equals("path", &segment_path(&mounted.data_dir, 2).display().to_string()),
-        "{event:?}"
-    );
-    assert!(event.field_contains("error", "os error 24"), "{event:?}");
+    event.assert_field("path", &segment_path(&mounted.data_dir, 2).display().to_string());
+    event.assert_contains("error", "os error 24");
     mounted.disk.clear_faults();
     append(&client, 100, Ack::Written).expect("now there is one");
     engine.close_blocking().expect("nothing is wrong");
@@ -148,24 +130,17 @@ fn slow_and_hung_writes_are_logged() {
             && it.field_equals("op", "write")
             && it.numeric_field("took_ms") >= 200
     });
-    assert!(found.field_equals("hung", "false"), "{found:?}");
+    found.assert_field("hung", "false");
     assert!(found.has_plausible_duration(), "{found:?}");
-    assert!(found.field_equals("position", "0") && found.field_equals("shard", "0"), "{found:?}");
+    found.assert_field("position", "0").assert_field("shard", "0");
     assert!(client.totals().wait().expect("the engine runs").io[0].slow >= 1);
 
-    mounted.disk.inject_faults(&[Rule::new(
-        Op::Write,
-        FileRole::Log,
-        FaultResponse::Held { then: None },
-    )]);
+    mounted.disk.inject_faults(&[hang(Op::Write, FileRole::Log)]);
     let held = client.append(PARTITION, batch(100), Ack::Written);
     let hangs = await_event(&mounted.data_dir, "io_hangs");
-    assert!(
-        hangs.field_equals("op", "write") && hangs.field_contains("path", "0.log"),
-        "{hangs:?}"
-    );
+    hangs.assert_field("op", "write").assert_contains("path", "0.log");
     assert!((1000..60_000).contains(&hangs.numeric_field("since_ms")), "{hangs:?}");
-    assert!(hangs.field_equals("position", "0") && hangs.field_equals("shard", "0"), "{hangs:?}");
+    hangs.assert_field("position", "0").assert_field("shard", "0");
     let io = || client.totals().wait().expect("the engine runs").io[0];
     until("only the held write is in flight", io, |io| (io.hanging, io.under_way) == (1, 1));
     mounted.disk.clear_faults();
@@ -186,20 +161,17 @@ fn a_catalog_failure_and_the_rewrite_of_its_file_are_logged() {
     let path = mounted.data_dir.join("catalog.redb").display().to_string();
     let create = |name: &str| catalog.create_topic(0, name, TopicConfig::default()).wait();
     mounted.disk.inject_faults(&[
-        fail_with_errno_rule(Op::Fsync, FileRole::Catalog, libc::EIO),
-        fail_with_errno_rule(Op::Fdatasync, FileRole::Catalog, libc::EIO),
-        fail_with_errno_rule(Op::Rename, FileRole::Other, libc::EIO),
-        fail_with_errno_rule(Op::Create, FileRole::Other, libc::EIO),
+        fail(Op::Fsync, FileRole::Catalog, libc::EIO),
+        fail(Op::Fdatasync, FileRole::Catalog, libc::EIO),
+        fail(Op::Rename, FileRole::Other, libc::EIO),
+        fail(Op::Create, FileRole::Other, libc::EIO),
     ]);
     create("lost").expect_err("it cannot be written");
     // After the failure, the engine tries to replace the catalog with a new file, `catalog.tmp`.
     // `catalog_not_renewed` reports that this failed too.
     for (name, renews) in [("catalog_failed", false), ("catalog_not_renewed", true)] {
         let event = await_event(&mounted.data_dir, name);
-        assert!(
-            event.field_equals("path", &path) && event.field_contains("error", "os error 5"),
-            "{event:?}"
-        );
+        event.assert_field("path", &path).assert_contains("error", "os error 5");
         assert_eq!(event.field_contains("error", "catalog.tmp"), renews, "{event:?}");
     }
     assert!(events_named(&mounted.data_dir, "catalog_renewed").is_empty());
@@ -217,7 +189,7 @@ fn a_catalog_failure_and_the_rewrite_of_its_file_are_logged() {
 fn failures_to_store_the_durable_mark_or_delete_segments_are_logged() {
     let mounted = mount_disk();
     let (engine, client) = open_with_topic(builder(&mounted.data_dir));
-    mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Write, FileRole::Manifest, libc::EIO)]);
+    mounted.disk.inject_faults(&[fail(Op::Write, FileRole::Manifest, libc::EIO)]);
     append(&client, 100, Ack::Durable).expect("segment writes still work");
     assert!(await_event(&mounted.data_dir, "mark_lags").fields["error"].contains("manifest"));
     mounted.disk.clear_faults();
@@ -225,7 +197,7 @@ fn failures_to_store_the_durable_mark_or_delete_segments_are_logged() {
     for _ in 0..3 {
         append(&client, 600_000, Ack::Durable).expect("it fits");
     }
-    mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Unlink, FileRole::Log, libc::EIO)]);
+    mounted.disk.inject_faults(&[fail(Op::Unlink, FileRole::Log, libc::EIO)]);
     let mut patch = OptionsBuilder::new();
     patch.push("message_expiry", HeaderValue::String("1us")).expect("it fits");
     client.catalog().update_topic(0, 0, "topic", &patch.block()).wait().expect("it may be changed");

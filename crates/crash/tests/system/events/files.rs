@@ -69,10 +69,7 @@ fn damage_below_the_durable_mark_is_logged_with_its_position() {
     file.write_all_at(&[1, 2, 3], last + 2_000).expect("it can be written");
     let engine = builder(&data).open().expect("the engine opens despite damage");
     let found = await_event(&data, "damage_found");
-    assert!(
-        found.field_equals("what", "corrupt") && found.field_equals("segment", "0"),
-        "{found:?}"
-    );
+    found.assert_field("what", "corrupt").assert_field("segment", "0");
     assert_eq!(found.numeric_field("position"), last, "{found:?}");
     assert_matches_open_report(&await_event(&data, "partition_recovered"), &engine);
     drop(engine);
@@ -104,18 +101,18 @@ fn damage_found_at_startup_and_by_a_poll_is_logged() {
             .any(|event| event.field_equals("what", "manifest"))
     );
     let recovered = await_event(&data, "partition_recovered");
-    assert!(recovered.field_equals("reopened", "false"));
+    recovered.assert_field("reopened", "false");
     assert_matches_open_report(&recovered, &engine);
     let client = engine.client();
     client.poll(PARTITION, Poll::offset(1)).wait().expect_err("it is damaged");
     let read = await_event(&data, "damage_read");
-    assert!(read.field_equals("what", "corrupt") && read.field_equals("segment", "0"), "{read:?}");
+    read.assert_field("what", "corrupt").assert_field("segment", "0");
     let position = batch(300_000).len() as u64;
     assert!(
         read.numeric_field("position") == position && read.field_equals("resume_offset", "2"),
         "{read:?}"
     );
-    assert!(read.field_contains("error", &position.to_string()), "{read:?}");
+    read.assert_contains("error", &position.to_string());
     let counts = client.totals().wait().expect("the engine runs").shards[0].counts;
     assert_eq!((counts.poll_errors, counts.corrupt_reads), (1, 1));
     drop(engine);
@@ -218,11 +215,7 @@ fn unreadable_consumer_offsets_and_their_recovery_are_logged() {
     mounted.disk.inject_faults(&[Rule { partition: Some(0), ..refused }]);
     let engine = builder(&mounted.data_dir).open().expect("the engine opens");
     let unread = await_event(&mounted.data_dir, "offsets_unread");
-    assert!(
-        unread.field_contains("path", "consumer_offsets")
-            && unread.field_contains("error", "os error 5"),
-        "{unread:?}"
-    );
+    unread.assert_contains("path", "consumer_offsets").assert_contains("error", "os error 5");
     assert!(events_named(&mounted.data_dir, "offsets_read").is_empty());
     let client = engine.client();
     client

@@ -18,29 +18,25 @@ fn a_healthy_engine_logs_its_lifecycle_events() {
     let data = dir.path().join("data");
     let (engine, client) = open_with_topic(builder(&data));
     let opened = await_event(&data, "engine_opened");
-    assert!(
-        opened.field_equals("shards", "1")
-            && opened.field_equals("partitions", "0")
-            && opened.field_equals("not_clean", "0")
-    );
-    assert!(
-        opened.field_equals("direct_io", "true") && opened.field_equals("suppressed", "0"),
-        "{opened:?}"
-    );
+    opened
+        .assert_field("shards", "1")
+        .assert_field("partitions", "0")
+        .assert_field("not_clean", "0");
+    opened.assert_field("direct_io", "true").assert_field("suppressed", "0");
     assert!(
         opened.field_equals("runtime", runtime::chosen().name()) && opened.has_plausible_duration(),
         "{opened:?}"
     );
     let created = await_event(&data, "partition_created");
     for field in ["shard", "stream", "topic", "partition"] {
-        assert!(created.field_equals(field, "0"), "{created:?}");
+        created.assert_field(field, "0");
     }
 
     for _ in 0..3 {
         client.append(PARTITION, batch(600_000), Ack::Durable).wait().expect("it fits");
     }
     let sealed = await_event(&data, "segment_sealed");
-    assert!(sealed.field_equals("segment", "0") && sealed.field_equals("next", "2"), "{sealed:?}");
+    sealed.assert_field("segment", "0").assert_field("next", "2");
     let sealed_bytes = fs::metadata(segment_path(&data, 0)).expect("it is there").len();
     assert!(
         sealed_bytes > 1_200_000 && sealed.numeric_field("bytes") == sealed_bytes,
@@ -48,10 +44,7 @@ fn a_healthy_engine_logs_its_lifecycle_events() {
     );
     client.delete_segments(PARTITION, 1).wait().expect("there is one");
     let dropped = await_event(&data, "segments_dropped");
-    assert!(
-        dropped.field_equals("segments", "1") && dropped.field_equals("start", "2"),
-        "{dropped:?}"
-    );
+    dropped.assert_field("segments", "1").assert_field("start", "2");
 
     assert!(events_named(&data, "engine_closed").is_empty());
     engine.close_blocking().expect("nothing is wrong");
@@ -60,7 +53,7 @@ fn a_healthy_engine_logs_its_lifecycle_events() {
 
     let engine = builder(&data).open().expect("it was closed");
     let opened = await_event(&data, "partition_opened");
-    assert!(opened.field_equals("row", "whole"), "{opened:?}");
+    opened.assert_field("row", "whole");
     // Startup reads the active segment, which holds one batch.
     assert!((600_000..2_000_000).contains(&opened.numeric_field("bytes_read")), "{opened:?}");
     assert!(events_named(&data, "partition_recovered").is_empty());
@@ -103,10 +96,7 @@ fn a_task_panic_on_a_shard_is_logged_once() {
     let ended: Result<(), RunError> = runtime.block_on(ended);
     ended.expect("the panic is the other task's");
     let panicked = await_event(&data, "task_panicked");
-    assert!(
-        panicked.field_equals("shard", "1") && panicked.field_contains("panic", "a guest"),
-        "{panicked:?}"
-    );
+    panicked.assert_field("shard", "1").assert_contains("panic", "a guest");
     until(
         "one panic",
         || client.totals().wait().expect("the engine runs").panics,

@@ -45,6 +45,18 @@ impl LoggedEvent {
         self.fields.get(field).is_some_and(|found| found.contains(part))
     }
 
+    #[track_caller]
+    pub(crate) fn assert_field(&self, field: &str, value: &str) -> &Self {
+        assert!(self.field_equals(field, value), "{field} is not {value:?} in {self:?}");
+        self
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_contains(&self, field: &str, part: &str) -> &Self {
+        assert!(self.field_contains(field, part), "{field} lacks {part:?} in {self:?}");
+        self
+    }
+
     /// Whether the `took_ms` field is short enough to have elapsed within a test.
     pub(crate) fn has_plausible_duration(&self) -> bool {
         self.numeric_field("took_ms") < WAIT_TIMEOUT.as_millis() as u64 * 2

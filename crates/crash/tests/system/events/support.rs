@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog::{BatchBuilder, Client, Engine, EngineBuilder, Message, PartitionId, TopicConfig};
-use corelog_crash::hostile::small_limits;
+use corelog_crash::checker::small_engine_builder;
 use corelog_crash::runtime;
 
 use super::subscriber;
@@ -17,13 +17,7 @@ pub(crate) const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 /// load the machine.
 pub(crate) fn builder(data: &Path) -> EngineBuilder {
     subscriber::install();
-    let builder = Engine::builder(data)
-        .runtime(runtime::chosen())
-        .shards(1)
-        .pin(false)
-        .huge_pages(false)
-        .limits(small_limits());
-    builder.slow_io(Duration::from_secs(60))
+    small_engine_builder(data, 1).slow_io(Duration::from_secs(60))
 }
 
 /// Opens the engine and creates one topic with the smallest segment size.
@@ -38,9 +32,7 @@ pub(crate) fn open_with_topic(builder: EngineBuilder) -> (Engine, Client) {
 
 /// Returns a batch with one message of `len` bytes.
 pub(crate) fn batch(len: usize) -> Bytes {
-    let mut builder = BatchBuilder::new();
-    builder.push(Message::new(&vec![7; len]).id(1)).expect("it fits");
-    builder.finish().expect("there is a message").into()
+    BatchBuilder::build([Message::new(&vec![7; len]).id(1)]).expect("it fits").into()
 }
 
 /// Returns the path of a segment's log file in [`PARTITION`].

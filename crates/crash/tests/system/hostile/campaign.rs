@@ -37,19 +37,10 @@ fn check_disk_fault_campaign_with_journals(runtime: &str, seed: &str) {
 }
 
 fn run_corelog_hostile(options: &[&str]) -> String {
-    let dir = temp_dir();
-    let output = Command::new(env!("CARGO_BIN_EXE_corelog-hostile"))
-        .arg("--dir")
-        .arg(dir.path())
-        .args(options)
-        .output()
-        .expect("the program starts");
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stdout}\n{stderr}");
+    let stdout = crate::run_harness(env!("CARGO_BIN_EXE_corelog-hostile"), options);
     // The campaign only proves something if its faults had an effect.
     for never in [" 0 operations affected", " 0 poisoned", " 0 partitions reopened"] {
         assert!(!stdout.contains(never), "{stdout}");
     }
-    stdout.into_owned()
+    stdout
 }

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::Command;
 
 use corelog_crash::history::Crash;
-use corelog_crash::hostile::verify_partition;
 use corelog_testkit::small_disk::{mount_with_sector_size, run_command};
+use corelog_testkit::wait::WAIT_TIMEOUT;
 
-use super::support::{RunningEngine, builder, has_progressed};
+use super::support::{RunningEngine, assert_serves_all, builder};
 use crate::mounted_disk::temp_dir;
 
 /// Allocates all free space, down to the last block, to a file at `path`.
@@ -32,24 +32,20 @@ fn check_full_file_system(kind: &str, mib: u64) {
     let data = point.join("data");
     let filler = point.join("filler");
     let running = RunningEngine::start(&data, 3);
-    let start = running.counts();
-    let outcome = running.wait_for_counts(&start, |_, new| has_progressed(new, 4)).and_then(|()| {
+    let outcome = running.wait_for_progress(4).and_then(|()| {
         fill_file_system(&filler);
-        let full = running.counts();
-        running.wait_for_counts(&full, |_, new| new.refused >= 3 && new.polls >= 3)?;
+        running.wait_for_counts(|_, new| new.refused >= 3 && new.polls >= 3)?;
         fs::remove_file(&filler).expect("it is there");
-        let space = running.counts();
-        running.wait_for_counts(&space, |_, new| has_progressed(new, 4))
+        running.wait_for_progress(4)
     });
     outcome.unwrap_or_else(|stalled| panic!("{kind}: {stalled}"));
-    for (id, counters) in &running.counters {
-        let counts = counters.counts();
-        let messages = counters.error_messages();
+    for (id, counts) in running.traffic.counts() {
+        let messages = running.traffic.error_messages(id);
         assert_eq!((counts.poisoned, counts.poll_errors), (0, 0), "{kind}: {id}: {messages:?}");
         let partition_path = format!("partitions/{}/", id.partition);
         assert!(messages.iter().all(|text| text.contains(&partition_path)), "{messages:?}");
     }
-    running.stop_and_verify(&data, true);
+    running.stop_and_verify(&data);
 }
 
 #[test]
@@ -70,21 +66,19 @@ fn check_file_system_shutdown(kind: &str, mib: u64) {
     let data = point.join("data");
     let running = RunningEngine::start(&data, 4);
     running.traffic.allow_reopen(false);
-    let start = running.counts();
-    let outcome = running.wait_for_counts(&start, |_, new| has_progressed(new, 6)).and_then(|()| {
+    let outcome = running.wait_for_progress(6).and_then(|()| {
         // A read-only remount must fail while files are open for writing.
         let mut remount = Command::new("mount");
         remount.args(["-o", "remount,ro"]).arg(&point);
         assert!(!remount.output().expect("there is mount").status.success());
-        let before = running.counts();
-        running.wait_for_counts(&before, |_, new| has_progressed(new, 3))?;
-        let lost = running.counts();
+        running.wait_for_progress(3)?;
+        let lost = running.traffic.counts();
         run_command(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&point));
-        running.wait_for_counts(&lost, |_, new| new.poisoned >= 1)
+        running.traffic.wait_for_counts(&lost, WAIT_TIMEOUT, |_, new| new.poisoned >= 1)
     });
     outcome.unwrap_or_else(|stalled| panic!("{kind}: {stalled}"));
-    let RunningEngine { engine, traffic, counters } = running;
-    for (id, counters) in &counters {
+    let RunningEngine { engine, traffic } = running;
+    for (id, _) in traffic.counts() {
         // The first failure is on the journal or one of the partition's files, or in the sync of its directory.
         let partition_path = |end| format!("topics/{}/partitions/{}{end}", id.topic, id.partition);
         let names_it = |text: &String| {
@@ -92,7 +86,7 @@ fn check_file_system_shutdown(kind: &str, mib: u64) {
                 .iter()
                 .any(|it| text.contains(it))
         };
-        let messages = counters.error_messages();
+        let messages = traffic.error_messages(id);
         assert!(messages.iter().any(names_it), "{id}: {messages:?}");
     }
     let histories = traffic.stop();
@@ -102,11 +96,8 @@ fn check_file_system_shutdown(kind: &str, mib: u64) {
     assert!(opened.to_string().contains("error"), "{opened}");
     mounted.remount();
     let engine = builder(&data).open().unwrap_or_else(|error| panic!("{kind}: {error}"));
-    for (id, mut history) in histories.unwrap_or_else(|violation| panic!("{kind}: {violation}")) {
-        history.record_crash(Crash::PowerCut);
-        let read = verify_partition(&mut history, &engine.client(), id);
-        read.unwrap_or_else(|violation| panic!("{kind}: {violation}"));
-    }
+    let histories = histories.unwrap_or_else(|violation| panic!("{kind}: {violation}"));
+    assert_serves_all(&engine, histories, Crash::PowerCut);
     engine.close_blocking().expect("nothing is wrong any more");
 }
 

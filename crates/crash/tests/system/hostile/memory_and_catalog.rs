@@ -7,10 +7,11 @@ use std::time::Duration;
 use corelog::error::AppendError;
 use corelog::{Ack, Client, Limits, PartitionId, TopicConfig};
 use corelog_crash::batch_generator::{BatchGenerator, BatchKey};
+use corelog_crash::checker::small_limits;
 use corelog_crash::hostile::{AffectedOccurrences, FaultResponse, FileRole, Op, Rule};
 
-use super::support::{RunningEngine, builder, create_topics, has_progressed, small_limits};
-use crate::mounted_disk::mount_disk;
+use super::support::{RunningEngine, builder, create_topics};
+use crate::mounted_disk::{fail, hang, mount_disk};
 
 /// Endless appends to a partition whose writes hang must fail with `Busy` at the limits, instead of
 /// using more memory. Another partition on the same shard works until then. Once the fault ends,
@@ -24,12 +25,7 @@ fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
         builder(&mounted.mount_point).limits(limits.clone()).open().expect("a healthy disk");
     let client = engine.client();
     create_topics(&client);
-    mounted.disk.inject_faults(&[Rule::new(
-        Op::Write,
-        FileRole::Log,
-        FaultResponse::Held { then: None },
-    )
-    .in_partition(0)]);
+    mounted.disk.inject_faults(&[hang(Op::Write, FileRole::Log).in_partition(0)]);
     let stuck = PartitionId::new(0, 0, 0);
     let free = PartitionId::new(0, 0, 2);
     let generator = BatchGenerator::new(5);
@@ -82,7 +78,7 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
     let client = running.engine.client();
     let catalog = client.catalog();
     let name = |nth: usize, what: &str| format!("{what} {nth}");
-    let on = |op, errno| Rule::new(op, FileRole::Catalog, FaultResponse::Errno(errno));
+    let on = |op, errno| fail(op, FileRole::Catalog, errno);
     let rule_sets = [
         vec![on(Op::Write, libc::EIO)],
         vec![on(Op::Write, libc::ENOSPC)],
@@ -116,10 +112,7 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
             assert!(error.to_string().contains("os error"), "{rules:?}: {error}");
         }
         assert!(catalog.topic(0, &*doomed).is_some() && catalog.topic(0, &*lost).is_none());
-        let start = running.counts();
-        running
-            .wait_for_counts(&start, |_, new| has_progressed(new, 2))
-            .unwrap_or_else(|stalled| panic!("{stalled}"));
+        running.wait_for_progress(2).unwrap_or_else(|stalled| panic!("{stalled}"));
         mounted.disk.clear_faults();
         create(&kept).unwrap_or_else(|error| panic!("after the fault ended: {rules:?}: {error}"));
         to_delete.push((doomed, lost));
@@ -136,7 +129,7 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
     };
     let before = names(&client);
     drop(client);
-    running.stop_and_verify(&mounted.mount_point, true);
+    running.stop_and_verify(&mounted.mount_point);
     let engine = builder(&mounted.mount_point).open().expect("a healthy disk");
     assert_eq!(names(&engine.client()), before);
     assert_eq!(before.iter().filter(|name| name.starts_with("kept")).count(), rule_sets.len());

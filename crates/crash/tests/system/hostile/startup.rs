@@ -11,8 +11,8 @@ use corelog::{Client, Engine, PartitionId, Poll};
 use corelog_crash::history::{Crash, History};
 use corelog_crash::hostile::{AffectedOccurrences, FaultResponse, FileRole, Op, Rule};
 
-use super::support::{RunningEngine, builder, has_progressed, untriggered_fault_rules};
-use crate::mounted_disk::{MountedDisk, mount_disk, temp_dir};
+use super::support::{RunningEngine, builder, untriggered_fault_rules};
+use crate::mounted_disk::{MountedDisk, fail, mount_disk, temp_dir};
 
 /// The files that a killed engine has left, and their histories.
 struct CrashImage {
@@ -40,11 +40,8 @@ fn simulate_kill() -> CrashImage {
     let mounted = mount_disk();
     let copy = mount_disk();
     let running = RunningEngine::start(&mounted.mount_point, 2);
-    let start = running.counts();
-    running
-        .wait_for_counts(&start, |_, new| has_progressed(new, 25))
-        .unwrap_or_else(|stalled| panic!("{stalled}"));
-    let RunningEngine { engine, traffic, .. } = running;
+    running.wait_for_progress(25).unwrap_or_else(|stalled| panic!("{stalled}"));
+    let RunningEngine { engine, traffic } = running;
     let histories = traffic.stop().unwrap_or_else(|violation| panic!("{violation}"));
     copy_files(&mounted.backing_dir, &copy.backing_dir);
     engine.close_blocking().expect("nothing is wrong");
@@ -147,25 +144,21 @@ fn check_startup_with_fault(image: &CrashImage, rule: Rule, must_open: bool) {
     engine.close_blocking().unwrap_or_else(|why| panic!("after {rule} ended: {why}"));
 }
 
-const fn fail_with_errno_rule(op: Op, kind: FileRole, errno: i32) -> Rule {
-    Rule::new(op, kind, FaultResponse::Errno(errno))
-}
-
 #[test]
 fn a_startup_fault_in_one_partition_does_not_affect_the_others() {
     let image = crash_image_needing_tail_rewrite();
     let rules = [
-        fail_with_errno_rule(Op::Read, FileRole::Log, libc::EIO),
-        fail_with_errno_rule(Op::Read, FileRole::Log, libc::EIO).when(AffectedOccurrences::Nth(0)),
-        fail_with_errno_rule(Op::Write, FileRole::Log, libc::EIO),
-        fail_with_errno_rule(Op::Write, FileRole::Log, libc::ENOSPC),
-        fail_with_errno_rule(Op::Open, FileRole::Log, libc::EMFILE),
-        fail_with_errno_rule(Op::Open, FileRole::Log, libc::EIO),
-        fail_with_errno_rule(Op::Truncate, FileRole::Log, libc::EIO),
+        fail(Op::Read, FileRole::Log, libc::EIO),
+        fail(Op::Read, FileRole::Log, libc::EIO).when(AffectedOccurrences::Nth(0)),
+        fail(Op::Write, FileRole::Log, libc::EIO),
+        fail(Op::Write, FileRole::Log, libc::ENOSPC),
+        fail(Op::Open, FileRole::Log, libc::EMFILE),
+        fail(Op::Open, FileRole::Log, libc::EIO),
+        fail(Op::Truncate, FileRole::Log, libc::EIO),
         Rule::new(Op::Read, FileRole::Log, FaultResponse::Ragged),
-        fail_with_errno_rule(Op::Read, FileRole::Manifest, libc::EIO),
-        fail_with_errno_rule(Op::Write, FileRole::Manifest, libc::EROFS),
-        fail_with_errno_rule(Op::List, FileRole::Dir, libc::EIO),
+        fail(Op::Read, FileRole::Manifest, libc::EIO),
+        fail(Op::Write, FileRole::Manifest, libc::EROFS),
+        fail(Op::List, FileRole::Dir, libc::EIO),
     ];
     for rule in rules {
         check_startup_with_fault(&image, rule.in_partition(0), true);
@@ -175,26 +168,18 @@ fn a_startup_fault_in_one_partition_does_not_affect_the_others() {
 #[test]
 fn a_fault_in_a_file_that_the_engine_needs_fails_startup_with_a_clear_error() {
     let image = crash_image_needing_tail_rewrite();
-    check_startup_with_fault(
-        &image,
-        fail_with_errno_rule(Op::Write, FileRole::Lock, libc::ENOSPC),
-        true,
-    );
-    check_startup_with_fault(
-        &image,
-        fail_with_errno_rule(Op::Write, FileRole::Other, libc::ENOSPC),
-        true,
-    );
+    check_startup_with_fault(&image, fail(Op::Write, FileRole::Lock, libc::ENOSPC), true);
+    check_startup_with_fault(&image, fail(Op::Write, FileRole::Other, libc::ENOSPC), true);
     std::fs::write(image.mounted.backing_dir.join("clock"), [0; 8192]).unwrap();
     let rules = [
-        fail_with_errno_rule(Op::Open, FileRole::Lock, libc::EIO),
-        fail_with_errno_rule(Op::Write, FileRole::Lock, libc::EIO),
-        fail_with_errno_rule(Op::Create, FileRole::Other, libc::EROFS),
-        fail_with_errno_rule(Op::Write, FileRole::Other, libc::EIO),
-        fail_with_errno_rule(Op::Open, FileRole::Clock, libc::EMFILE),
-        fail_with_errno_rule(Op::Read, FileRole::Clock, libc::EIO),
-        fail_with_errno_rule(Op::Open, FileRole::Catalog, libc::EMFILE),
-        fail_with_errno_rule(Op::Read, FileRole::Catalog, libc::EIO),
+        fail(Op::Open, FileRole::Lock, libc::EIO),
+        fail(Op::Write, FileRole::Lock, libc::EIO),
+        fail(Op::Create, FileRole::Other, libc::EROFS),
+        fail(Op::Write, FileRole::Other, libc::EIO),
+        fail(Op::Open, FileRole::Clock, libc::EMFILE),
+        fail(Op::Read, FileRole::Clock, libc::EIO),
+        fail(Op::Open, FileRole::Catalog, libc::EMFILE),
+        fail(Op::Read, FileRole::Catalog, libc::EIO),
     ];
     for rule in rules {
         check_startup_with_fault(&image, rule, false);
