@@ -28,6 +28,11 @@ const LEARNER_STALL_TIMEOUT: Duration = Duration::from_secs(180);
 /// The result of one attempt at a command. The error is the reason for refusing the command.
 type AttemptResult = Result<AdminAttemptOutcome, String>;
 
+/// The command cannot proceed yet, and is to be repeated.
+fn blocked(why: impl ToString) -> AttemptResult {
+    Ok(AdminAttemptOutcome::Blocked(why.to_string()))
+}
+
 pub(crate) async fn handle_command(
     shared: &SharedNodeState,
     action: Action,
@@ -39,11 +44,7 @@ pub(crate) async fn handle_command(
     let status = shared.status();
     let node = shared.running_node();
     let leader = status.leader().filter(|leader| leader.id != status.id);
-    let blocked = || {
-        Ok(AdminAttemptOutcome::Blocked(
-            status.problem.clone().unwrap_or_else(|| "no leader".to_owned()),
-        ))
-    };
+    let problem = status.problem.as_deref().unwrap_or("no leader");
     let attempt = match (action, node, leader) {
         (Action::Init, Some(node), _) if node.store.state().hard_state.cluster.is_none() => {
             init_cluster(node).await
@@ -55,7 +56,7 @@ pub(crate) async fn handle_command(
             if status.problem.iter().any(|it| it.contains(WAITING_FOR_PEER_MESSAGE)) =>
         {
             shared.is_force_init_requested.store(true, Ordering::Relaxed);
-            blocked()
+            blocked(problem)
         }
         (Action::Status, node, Some(_)) if is_repeated => report_status(node.as_deref(), &status),
         (_, node, Some(leader)) => {
@@ -74,11 +75,9 @@ pub(crate) async fn handle_command(
                 execute_on_leader(&node, &status, action, is_repeated),
             )
             .await;
-            attempt.unwrap_or_else(|_| {
-                Ok(AdminAttemptOutcome::Blocked("the change has no majority".to_owned()))
-            })
+            attempt.unwrap_or_else(|_| blocked("the change has no majority"))
         }
-        _ => blocked(),
+        _ => blocked(problem),
     };
     attempt.map_or_else(Reply::Refused, Reply::Admin)
 }
@@ -104,7 +103,7 @@ async fn init_cluster(node: Arc<RunningNode>) -> AttemptResult {
         bootstrapped.map_err(|error| format!("cannot initialise the cluster: {error}"))?;
         node.restart_signal.notify_one();
     }
-    Ok(AdminAttemptOutcome::Blocked("the node is starting".to_owned()))
+    blocked("the node is starting")
 }
 
 fn force_init_cluster(node: &RunningNode, status: &Status) -> AttemptResult {
@@ -123,7 +122,7 @@ fn force_init_cluster(node: &RunningNode, status: &Status) -> AttemptResult {
         node.shared.is_force_init_requested.store(true, Ordering::Relaxed);
         node.restart_signal.notify_one();
     }
-    Ok(AdminAttemptOutcome::Blocked("the node is starting".to_owned()))
+    blocked("the node is starting")
 }
 
 /// Makes this node a member of `cluster`, unless that would destroy data.
@@ -180,7 +179,7 @@ async fn execute_on_leader(
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 return Err(error.to_string());
             }
-            Err(error) => return Ok(AdminAttemptOutcome::Blocked(error.to_string())),
+            Err(error) => return blocked(error),
         },
         None => None,
     };
@@ -207,15 +206,15 @@ async fn execute_on_leader(
                 if !member.is_silent
                     && node.store.peers.address(*id).is_some_and(|it| it != addresses.peer) =>
             {
-                return Ok(AdminAttemptOutcome::Blocked(format!(
+                return blocked(format!(
                     "node {id} still answers at {}; never run a copy of a node's directory",
                     member.addresses.peer
-                )));
+                ));
             }
             _ => {
                 let mut members = address_changes::addresses_in_membership(node);
                 address_changes::set_or_swap_addresses(&mut members, *id, addresses.clone());
-                return Ok(commit_membership(node, ChangeMembers::SetNodes(members)).await);
+                return commit_membership(node, ChangeMembers::SetNodes(members)).await;
             }
         }
     }
@@ -235,9 +234,7 @@ async fn upgrade_feature_level(node: &RunningNode, status: &Status) -> AttemptRe
                 return Err(format!("node {id} at {peer} runs an older release; upgrade it first"));
             }
             Err(error) => {
-                return Ok(AdminAttemptOutcome::Blocked(format!(
-                    "cannot reach node {id} ({error}); start or remove it"
-                )));
+                return blocked(format!("cannot reach node {id} ({error}); start or remove it"));
             }
         }
     }
@@ -249,9 +246,7 @@ async fn upgrade_feature_level(node: &RunningNode, status: &Status) -> AttemptRe
         for id in node.store.peers.ids() {
             match node.store.peers.query_stored_offset_ranges(id).await {
                 Ok(ranges) => others.extend(ranges),
-                Err(error) => {
-                    return Ok(AdminAttemptOutcome::Blocked(format!("node {id}: {error}")));
-                }
+                Err(error) => return blocked(format!("node {id}: {error}")),
             }
         }
         let starts = node
@@ -261,7 +256,7 @@ async fn upgrade_feature_level(node: &RunningNode, status: &Status) -> AttemptRe
             .map_err(|error| error.to_string())?;
         let _ = node.shared.propose(Command::Upgrade(starts)).await;
     }
-    Ok(AdminAttemptOutcome::Blocked("the upgrade is not committed yet".to_owned()))
+    blocked("the upgrade is not committed yet")
 }
 
 async fn amend_embedder_record(
@@ -285,11 +280,8 @@ async fn change_voters(
     new: Option<u64>,
 ) -> AttemptResult {
     if let Some(learner) = old.iter().find(|it| it.role == Role::Learner) {
-        return Ok(commit_membership(
-            node,
-            ChangeMembers::RemoveNodes(BTreeSet::from([learner.id])),
-        )
-        .await);
+        return commit_membership(node, ChangeMembers::RemoveNodes(BTreeSet::from([learner.id])))
+            .await;
     }
     let (stored, committed) = {
         let metrics = node.raft.metrics();
@@ -304,9 +296,9 @@ async fn change_voters(
         if !voters.contains(&status.id)
             && monitor::try_hand_over_leadership(node, "it is being removed").await
         {
-            return Ok(AdminAttemptOutcome::Blocked("the leader is handing over".to_owned()));
+            return blocked("the leader is handing over");
         }
-        return Ok(commit_membership(node, ChangeMembers::ReplaceAllVoters(voters)).await);
+        return commit_membership(node, ChangeMembers::ReplaceAllVoters(voters)).await;
     }
     voters.retain(|id| old.iter().all(|it| it.id != *id));
     voters.extend(new);
@@ -334,24 +326,20 @@ async fn change_voters(
     if voters.is_empty() {
         return Err("the last voter cannot be removed".to_owned());
     } else if 2 * responsive().count() <= voters.len() {
-        return Ok(AdminAttemptOutcome::Blocked(
-            "a majority of the remaining voters is unreachable".to_owned(),
-        ));
+        return blocked("a majority of the remaining voters is unreachable");
     } else if let Some(Member { id, .. }) = lacking
         && old.iter().any(|it| !it.is_silent)
     {
-        return Ok(AdminAttemptOutcome::Blocked(format!(
-            "node {id} lacks messages; repeat this once it is ready"
-        )));
+        return blocked(format!("node {id} lacks messages; repeat this once it is ready"));
     } else if !voters.contains(&status.id)
         && monitor::try_hand_over_leadership(node, "it is being removed").await
     {
-        return Ok(AdminAttemptOutcome::Blocked("the leader is handing over".to_owned()));
+        return blocked("the leader is handing over");
     }
     // If the leader is being removed but found no follower to hand over to, it stays a voter in
     // this step. A later attempt removes it, once the new node is a voter.
     voters.insert(status.id);
-    Ok(commit_membership(node, ChangeMembers::ReplaceAllVoters(voters)).await)
+    commit_membership(node, ChangeMembers::ReplaceAllVoters(voters)).await
 }
 
 /// Requests that the node at `peer` join this cluster, and returns its id and addresses.
@@ -420,10 +408,10 @@ fn keeps_up(learner: &Member, recent_report: Option<NodeReport>) -> bool {
 async fn commit_membership(
     node: &RunningNode,
     change: ChangeMembers<u64, Addresses>,
-) -> AdminAttemptOutcome {
+) -> AttemptResult {
     match node.raft.change_membership(change, false).await {
-        Ok(_) => AdminAttemptOutcome::Blocked("the members are changing".to_owned()),
-        Err(error) => AdminAttemptOutcome::Blocked(error.to_string()),
+        Ok(_) => blocked("the members are changing"),
+        Err(error) => blocked(error),
     }
 }
 

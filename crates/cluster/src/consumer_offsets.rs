@@ -114,8 +114,7 @@ async fn copy_replicated_to_engine(node: &RunningNode) -> io::Result<()> {
     };
     stale.extend(unreplicated.into_keys().map(|(partition, _)| partition));
     if is_all_stale {
-        let all = node.store.catalog.incarnations().into_iter();
-        stale.extend(all.map(|(id, incarnation)| PartitionIncarnation::new(id, incarnation)));
+        stale.extend(node.store.partitions());
     }
     for partitions in Vec::from_iter(stale).chunks(CONCURRENT_ENGINE_CALLS_MAX) {
         let listed = try_join_all(partitions.iter().map(|it| list_offsets(node, *it))).await?;

@@ -174,26 +174,23 @@ impl SharedNodeState {
 
 impl RunningNode {
     pub(crate) fn new(shared: Arc<SharedNodeState>, raft: Raft, store: Store) -> RunningNode {
-        let (ready_term, resigned_term, restart, join_lock, planning_lock, is_fit_to_lead) =
-            Default::default();
         let runtime = tokio::runtime::Handle::current();
-        let started_at = Instant::now();
         let (writes, queue) = mpsc::channel(4096);
         runtime.spawn(boxed(submit_writes(raft.clone(), queue, writes.downgrade())));
         RunningNode {
             shared,
             raft,
             store,
-            ready_to_serve_term: ready_term,
-            resigned_term,
-            restart_signal: restart,
-            cluster_join_lock: join_lock,
-            catalog_and_deletion_lock: planning_lock,
-            is_fit_to_lead,
+            ready_to_serve_term: Mutex::default(),
+            resigned_term: Mutex::default(),
+            restart_signal: Notify::new(),
+            cluster_join_lock: Default::default(),
+            catalog_and_deletion_lock: Default::default(),
+            is_fit_to_lead: AtomicBool::new(false),
             append_budget: AppendBudget::new(runtime.clone()),
             runtime,
             write_queue: writes,
-            started_at,
+            started_at: Instant::now(),
         }
     }
 

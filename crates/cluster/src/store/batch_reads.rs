@@ -120,17 +120,18 @@ impl Store {
         local
     }
 
+    /// Unlike [`Store::with_partition_state`], this adds no state for a partition that a peer names.
+    fn committed_end_offset(&self, partition: PartitionIncarnation) -> u64 {
+        self.state().partitions.get(&partition).map_or(0, |it| it.committed_end_offset)
+    }
+
     /// Responds to [`PeerQuery::Committed`].
     pub(crate) async fn serve_committed_batches(
         &self,
         partition: PartitionIncarnation,
         offset: u64,
     ) -> QueryResponse {
-        let committed = self
-            .state()
-            .partitions
-            .get(&partition)
-            .map_or(0, |progress| progress.committed_end_offset);
+        let committed = self.committed_end_offset(partition);
         if offset >= committed {
             return QueryResponse::Behind;
         }
@@ -146,11 +147,7 @@ impl Store {
         partition: PartitionIncarnation,
         offset: u64,
     ) -> QueryResponse {
-        let committed = self
-            .state()
-            .partitions
-            .get(&partition)
-            .map_or(0, |progress| progress.committed_end_offset);
+        let committed = self.committed_end_offset(partition);
         let Some(log) = self.partition_log(partition).filter(|_| offset < committed) else {
             return QueryResponse::Behind;
         };
