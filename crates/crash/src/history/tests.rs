@@ -45,11 +45,20 @@ impl Fixture {
         Fixture { history, id, stored_batches: Vec::new(), next_offset: 0, next_timestamp: 100 }
     }
 
+    /// Returns a log without `enforce_fsync` that has `count` acknowledged batches.
+    fn with_batches(count: u32, level: Ack) -> Fixture {
+        let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
+        fixture.append(0..count, level);
+        fixture
+    }
+
+    fn record(&mut self, event: &Event) {
+        self.history.record_event(event).expect("a valid event");
+    }
+
     fn submit(&mut self, key: BatchKey, level: Ack) {
         let partition = self.id;
-        self.history
-            .record_event(&Event::AppendSubmitted { partition, key, level })
-            .expect("it is new");
+        self.record(&Event::AppendSubmitted { partition, key, level });
     }
 
     /// Stores the batch at the log's end, and returns the acknowledgement that an engine would
@@ -101,6 +110,11 @@ impl Fixture {
         self.verify_and_count_batches()
     }
 
+    #[track_caller]
+    fn assert_violation_after(&mut self, crash: Crash, offset: u64, words: &str) {
+        Fixture::assert_violation(self.verify_after(crash), offset, words);
+    }
+
     /// Asserts that `result` is a violation at `offset` whose message contains `words`.
     #[track_caller]
     fn assert_violation(result: Result<u64, Violation>, offset: u64, words: &str) {
@@ -113,8 +127,7 @@ impl Fixture {
 #[test]
 fn a_kill_may_lose_a_suffix_that_was_not_acknowledged_as_written() {
     for lost in 0..=3 {
-        let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-        fixture.append(0..2, Ack::Written);
+        let mut fixture = Fixture::with_batches(2, Ack::Written);
         fixture.append(2..4, Ack::Appended);
         // Submitted and stored, but the kill prevented the acknowledgement.
         fixture.submit(key(4), Ack::Durable);
@@ -129,11 +142,10 @@ fn a_kill_may_lose_a_suffix_that_was_not_acknowledged_as_written() {
 
 #[test]
 fn losing_a_written_batch_in_a_kill_is_a_violation() {
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..3, Ack::Written);
+    let mut fixture = Fixture::with_batches(3, Ack::Written);
     fixture.lose_last_batches(1);
     let end = fixture.next_offset;
-    Fixture::assert_violation(fixture.verify_after(Crash::Kill), end, "which was acknowledged");
+    fixture.assert_violation_after(Crash::Kill, end, "which was acknowledged");
 }
 
 #[test]
@@ -159,10 +171,7 @@ fn with_enforce_fsync_acknowledged_and_polled_batches_must_survive_a_power_cut()
         fixture.store(key(0));
         let partition = id;
         let end = fixture.next_offset;
-        fixture
-            .history
-            .record_event(&Event::PollServed { partition, end_offset: end })
-            .expect("a valid event");
+        fixture.record(&Event::PollServed { partition, end_offset: end });
         fixture.lose_last_batches(1);
         assert_eq!(fixture.verify_after(Crash::PowerCut).is_ok(), is_allowed, "{id}");
     }
@@ -170,36 +179,30 @@ fn with_enforce_fsync_acknowledged_and_polled_batches_must_survive_a_power_cut()
 
 #[test]
 fn batches_before_a_durable_flush_must_survive_a_power_cut() {
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..3, Ack::Appended);
+    let mut fixture = Fixture::with_batches(3, Ack::Appended);
     let partition = NO_FSYNC_PARTITION;
     let end = fixture.next_offset;
     let level = Ack::Durable;
-    fixture
-        .history
-        .record_event(&Event::AckLevelReached { partition, end_offset: end, level })
-        .expect("a valid event");
+    fixture.record(&Event::AckLevelReached { partition, end_offset: end, level });
     fixture.lose_last_batches(1);
     assert!(fixture.verify_after(Crash::PowerCut).is_err());
 }
 
 #[test]
 fn batches_must_survive_a_power_cut_after_a_clean_shutdown() {
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..3, Ack::Appended);
-    fixture.history.record_event(&Event::EngineClosed).expect("a valid event");
+    let mut fixture = Fixture::with_batches(3, Ack::Appended);
+    fixture.record(&Event::EngineClosed);
     fixture.lose_last_batches(1);
     assert!(fixture.verify_after(Crash::PowerCut).is_err());
 }
 
 #[test]
 fn batches_read_after_one_crash_must_survive_the_next() {
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..3, Ack::Appended);
+    let mut fixture = Fixture::with_batches(3, Ack::Appended);
     assert_eq!(fixture.verify_after(Crash::PowerCut), Ok(3));
     fixture.lose_last_batches(1);
     let end = fixture.next_offset;
-    Fixture::assert_violation(fixture.verify_after(Crash::PowerCut), end, "number: 2");
+    fixture.assert_violation_after(Crash::PowerCut, end, "number: 2");
 }
 
 #[test]
@@ -210,11 +213,7 @@ fn reordering_a_producers_batches_is_a_violation() {
     fixture.store(key(1));
     let second = fixture.next_offset;
     fixture.store(key(0));
-    Fixture::assert_violation(
-        fixture.verify_after(Crash::Kill),
-        second,
-        "the order of each producer",
-    );
+    fixture.assert_violation_after(Crash::Kill, second, "the order of each producer");
 }
 
 #[test]
@@ -226,35 +225,32 @@ fn a_batch_at_an_offset_other_than_acknowledged_is_a_violation() {
     let appended = fixture.store(key(1));
     let elsewhere = Appended { base_offset: appended.base_offset + 50, ..appended };
     fixture.acknowledge(key(1), elsewhere).expect("nothing is known that contradicts");
-    Fixture::assert_violation(fixture.verify_after(Crash::Kill), appended.base_offset, "only");
+    fixture.assert_violation_after(Crash::Kill, appended.base_offset, "only");
 }
 
 #[test]
 fn an_altered_batch_is_a_violation_even_with_valid_checksums() {
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..2, Ack::Written);
+    let mut fixture = Fixture::with_batches(2, Ack::Written);
     let forged = BatchGenerator::new(6).batch(NO_FSYNC_PARTITION, key(0));
     fixture.stored_batches[0] = with_stamped_header(&forged, NO_FSYNC_PARTITION, 0, 100);
-    Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "expected");
+    fixture.assert_violation_after(Crash::Kill, 0, "expected");
 
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..2, Ack::Written);
+    let mut fixture = Fixture::with_batches(2, Ack::Written);
     *fixture.stored_batches[1].last_mut().expect("it has bytes") ^= 1;
     let start = end_offset(&fixture.stored_batches[0]);
-    Fixture::assert_violation(fixture.verify_after(Crash::Kill), start, "a valid batch");
+    fixture.assert_violation_after(Crash::Kill, start, "a valid batch");
 }
 
 #[test]
 fn a_changed_or_non_increasing_timestamp_is_a_violation() {
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..1, Ack::Written);
+    let mut fixture = Fixture::with_batches(1, Ack::Written);
     fixture.stored_batches[0] = with_stamped_header(
         &GENERATOR().batch(NO_FSYNC_PARTITION, key(0)),
         NO_FSYNC_PARTITION,
         0,
         99,
     );
-    Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "time 99");
+    fixture.assert_violation_after(Crash::Kill, 0, "time 99");
 
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.submit(key(0), Ack::Written);
@@ -263,25 +259,23 @@ fn a_changed_or_non_increasing_timestamp_is_a_violation() {
     fixture.next_timestamp = 100;
     let second = fixture.next_offset;
     fixture.store(key(1));
-    Fixture::assert_violation(fixture.verify_after(Crash::Kill), second, "a time after 100");
+    fixture.assert_violation_after(Crash::Kill, second, "a time after 100");
 }
 
 #[test]
 fn an_offset_gap_is_a_violation() {
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..3, Ack::Appended);
+    let mut fixture = Fixture::with_batches(3, Ack::Appended);
     let first_end = end_offset(&fixture.stored_batches[0]);
     fixture.stored_batches.remove(1);
-    Fixture::assert_violation(fixture.verify_after(Crash::Kill), first_end, "dense offsets");
+    fixture.assert_violation_after(Crash::Kill, first_end, "dense offsets");
 }
 
 #[test]
 fn serving_less_than_the_reported_log_end_is_a_violation() {
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..3, Ack::Appended);
+    let mut fixture = Fixture::with_batches(3, Ack::Appended);
     let end = fixture.next_offset;
     fixture.next_offset += 1;
-    Fixture::assert_violation(fixture.verify_after(Crash::Kill), end, "more batches");
+    fixture.assert_violation_after(Crash::Kill, end, "more batches");
 }
 
 /// The offsets are contiguous, but a batch that was submitted before a stored one is missing.
@@ -291,13 +285,13 @@ fn a_gap_in_a_producers_batch_sequence_is_a_violation_unless_that_append_failed(
     fixture.submit(key(0), Ack::Written);
     fixture.submit(key(1), Ack::Written);
     fixture.store(key(1));
-    Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "from the middle");
+    fixture.assert_violation_after(Crash::Kill, 0, "from the middle");
 
     // A failed append may be missing from the middle.
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.submit(key(0), Ack::Written);
     let failed = Event::AppendOutcomeUnknown { partition: NO_FSYNC_PARTITION, key: key(0) };
-    fixture.history.record_event(&failed).expect("the batch was submitted");
+    fixture.record(&failed);
     fixture.submit(key(1), Ack::Written);
     fixture.store(key(1));
     assert_eq!(fixture.verify_after(Crash::Kill), Ok(1));
@@ -307,16 +301,15 @@ fn a_gap_in_a_producers_batch_sequence_is_a_violation_unless_that_append_failed(
 fn a_batch_that_was_never_submitted_is_a_violation() {
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.store(key(0));
-    Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "never submitted");
+    fixture.assert_violation_after(Crash::Kill, 0, "never submitted");
 }
 
 #[test]
 fn a_batch_stored_twice_is_a_violation() {
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..1, Ack::Written);
+    let mut fixture = Fixture::with_batches(1, Ack::Written);
     let end = fixture.next_offset;
     fixture.store(key(0));
-    Fixture::assert_violation(fixture.verify_after(Crash::Kill), end, "at offset 0 only");
+    fixture.assert_violation_after(Crash::Kill, end, "at offset 0 only");
 }
 
 #[test]
@@ -324,28 +317,27 @@ fn a_rejected_batch_found_in_the_log_is_a_violation_unless_it_was_resubmitted() 
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.submit(key(0), Ack::Written);
     let refused = Event::Refused { partition: NO_FSYNC_PARTITION, key: key(0) };
-    fixture.history.record_event(&refused).expect("the batch was submitted");
+    fixture.record(&refused);
     fixture.store(key(0));
-    Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "rejected or lost");
+    fixture.assert_violation_after(Crash::Kill, 0, "rejected or lost");
 
     // A rejected batch may be stored if it is submitted again.
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.submit(key(0), Ack::Written);
-    fixture.history.record_event(&refused).expect("the batch was submitted");
+    fixture.record(&refused);
     fixture.append(0..1, Ack::Written);
     assert_eq!(fixture.verify_after(Crash::Kill), Ok(1));
 }
 
 #[test]
 fn a_lost_batch_that_reappears_is_a_violation() {
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..2, Ack::Appended);
+    let mut fixture = Fixture::with_batches(2, Ack::Appended);
     fixture.lose_last_batches(1);
     assert_eq!(fixture.verify_after(Crash::Kill), Ok(1));
     let end = fixture.next_offset;
     fixture.next_timestamp = 200;
     fixture.store(key(1));
-    Fixture::assert_violation(fixture.verify_after(Crash::Kill), end, "rejected or lost");
+    fixture.assert_violation_after(Crash::Kill, end, "rejected or lost");
 }
 
 /// Two runs without a verification between them: the second run's `Recovered` event gives the log's
@@ -353,8 +345,7 @@ fn a_lost_batch_that_reappears_is_a_violation() {
 #[test]
 fn lost_or_reappearing_batches_are_detected_when_two_runs_are_verified_together() {
     let opened = |lost: usize| {
-        let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-        fixture.append(0..2, Ack::Written);
+        let mut fixture = Fixture::with_batches(2, Ack::Written);
         fixture.append(2..3, Ack::Appended);
         fixture.submit(key(3), Ack::Appended);
         fixture.store(key(3));
@@ -379,23 +370,18 @@ fn lost_or_reappearing_batches_are_detected_when_two_runs_are_verified_together(
         fixture.append(4..5, Ack::Written);
         let end = fixture.next_offset;
         fixture.store(key(nth));
-        Fixture::assert_violation(
-            fixture.verify_after(Crash::Kill),
-            end,
-            "although it was lost in a crash",
-        );
+        fixture.assert_violation_after(Crash::Kill, end, "although it was lost in a crash");
     }
     // A batch that survived the first crash is lost in the second.
     let (_, mut fixture) = opened(0);
     fixture.lose_last_batches(1);
     let end = fixture.next_offset;
-    Fixture::assert_violation(fixture.verify_after(Crash::PowerCut), end, "which was acknowledged");
+    fixture.assert_violation_after(Crash::PowerCut, end, "which was acknowledged");
 }
 
 #[test]
 fn reassigning_an_offset_or_timestamp_after_a_crash_is_a_violation() {
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..2, Ack::Written);
+    let mut fixture = Fixture::with_batches(2, Ack::Written);
     assert_eq!(fixture.verify_after(Crash::Kill), Ok(2));
     fixture.submit(key(2), Ack::Written);
     let again =
@@ -421,8 +407,7 @@ fn acknowledgements_with_overlapping_offsets_are_a_violation() {
 
 #[test]
 fn an_untrimmed_log_starting_above_zero_is_a_violation() {
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..2, Ack::Written);
+    let mut fixture = Fixture::with_batches(2, Ack::Written);
     fixture.history.record_crash(Crash::Kill);
     let violation = fixture
         .history
@@ -436,8 +421,7 @@ fn an_untrimmed_log_starting_above_zero_is_a_violation() {
 /// lost ones.
 #[test]
 fn a_history_rebuilt_from_exported_events_enforces_the_same_guarantees() {
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..4, Ack::Appended);
+    let mut fixture = Fixture::with_batches(4, Ack::Appended);
     fixture.lose_last_batches(1);
     let lost = fixture.clone();
     fixture.verify_after(Crash::PowerCut).expect("a suffix is lost");
@@ -455,18 +439,10 @@ fn a_history_rebuilt_from_exported_events_enforces_the_same_guarantees() {
     reimport(&fixture).verify_after(Crash::PowerCut).expect("an unacknowledged batch may be lost");
     let mut less = reimport(&fixture);
     less.lose_last_batches(1);
-    Fixture::assert_violation(
-        less.verify_after(Crash::PowerCut),
-        less.next_offset,
-        "was acknowledged",
-    );
+    less.assert_violation_after(Crash::PowerCut, less.next_offset, "was acknowledged");
     let mut back = reimport(&fixture);
     back.store(key(3));
-    Fixture::assert_violation(
-        back.verify_after(Crash::PowerCut),
-        lost.next_offset,
-        "never submitted",
-    );
+    back.assert_violation_after(Crash::PowerCut, lost.next_offset, "never submitted");
     let mut new = reimport(&fixture);
     new.store(key(9));
     new.verify_after(Crash::PowerCut).expect("the batch was submitted");
@@ -474,8 +450,7 @@ fn a_history_rebuilt_from_exported_events_enforces_the_same_guarantees() {
 
 #[test]
 fn a_violation_report_names_the_location_and_the_replay_command() {
-    let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
-    fixture.append(0..1, Ack::Durable);
+    let mut fixture = Fixture::with_batches(1, Ack::Durable);
     fixture.lose_last_batches(1);
     let text = fixture.verify_after(Crash::Kill).expect_err("it is lost").to_string();
     for part in ["seed 0x5", "round 1", "partition 0", "offset 0", "everything below", "again"] {

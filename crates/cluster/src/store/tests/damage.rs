@@ -23,8 +23,7 @@ async fn expect_unrepairable(opened: impl Future<Output = std::io::Result<TestNo
 /// Returns a leader and a follower that has voted for it. The follower has stored the batches
 /// tagged 1 to 4, each with its own sync.
 async fn leader_and_follower() -> (TestNode, TestNode) {
-    let mut leader = TestNode::bootstrapped().await;
-    let mut follower = leader.new_follower().await;
+    let (mut leader, mut follower) = TestNode::leader_and_follower().await;
     follower.store.save_vote(&Vote::new(1, 1)).await.unwrap();
     leader
         .propose_batches(
@@ -58,7 +57,7 @@ async fn a_node_detects_lost_raft_entries_and_keeps_their_batches_in_the_partiti
         (zeroed, 2),
         (removed, 1),
     ] {
-        let mut node = image.open().await.disk_image().open().await;
+        let mut node = image.open().await.restarted().await;
         assert_eq!(
             (
                 node.store.may_have_lost_entries(),
@@ -70,7 +69,7 @@ async fn a_node_detects_lost_raft_entries_and_keeps_their_batches_in_the_partiti
         assert_eq!(node.store.read_vote().await.unwrap(), Some(Vote::new(1, 1)));
         node.replicate_from(&leader, next..5).await;
         node.store.clear_lost_entries_flag().await.unwrap();
-        let mut node = node.disk_image().open().await;
+        let mut node = node.restarted().await;
         node.apply_all_entries().await;
         assert_eq!(
             (node.store.may_have_lost_entries(), node.visible_payload_tags().await),
@@ -88,10 +87,9 @@ async fn batches_whose_entries_were_lost_are_replaced_by_conflicting_entries() {
             node.store.clear_lost_entries_flag().await.unwrap();
         }
         node.propose_batches(2, &[(8, SMALL_PAYLOAD_BYTES)]).await;
-        let mut node = node.disk_image().open().await;
+        let mut node = node.restarted().await;
         node.propose_batches(2, &[(9, LARGE_PAYLOAD_BYTES)]).await;
-        node.apply_all_entries().await;
-        assert_eq!(node.visible_payload_tags().await, [1, 8, 9]);
+        assert_eq!(node.apply_and_read_visible_tags().await, [1, 8, 9]);
     }
 }
 
@@ -124,8 +122,7 @@ async fn damage_to_redundant_data_is_repaired_without_reporting_lost_raft_entrie
 #[tokio::test]
 async fn either_checkpoint_file_alone_marks_a_directory_as_a_cluster_member() {
     let (_, mut node) = leader_and_follower().await;
-    node.apply_all_entries().await;
-    node.checkpoint_and_purge_log().await;
+    node.apply_and_checkpoint().await;
     for name in ["cluster/checkpoint", "cluster/checkpoint.copy"] {
         let image = node.disk_image();
         fs::remove_file(image.path(name)).unwrap();
@@ -136,8 +133,7 @@ async fn either_checkpoint_file_alone_marks_a_directory_as_a_cluster_member() {
 #[tokio::test]
 async fn a_checkpoint_with_a_damaged_version_is_repaired_but_a_newer_one_is_never_replaced() {
     let (_, mut node) = leader_and_follower().await;
-    node.apply_all_entries().await;
-    node.checkpoint_and_purge_log().await;
+    node.apply_and_checkpoint().await;
     let image = node.disk_image();
     let dir = image.path("cluster");
     let [first, second] = CHECKPOINT_FILE_NAMES.map(|name| dir.join(name));
@@ -172,8 +168,7 @@ async fn a_node_that_lost_its_cluster_directory_keeps_its_id_and_installs_a_snap
     let mut node = image.open().await;
     assert!(node.store.may_have_lost_entries());
     assert_eq!(node.store.state().hard_state.id, follower.store.state().hard_state.id);
-    leader.apply_all_entries().await;
-    leader.checkpoint_and_purge_log().await;
+    leader.apply_and_checkpoint().await;
     node.install_snapshot_from(&leader).await;
     assert_eq!(node.visible_payload_tags().await, [1, 2, 3, 4]);
 }
@@ -185,7 +180,7 @@ async fn force_init_keeps_batches_whose_raft_entries_were_lost() {
     node.store.engine_client.flush(PARTITION_ID, Ack::Durable).await.unwrap();
     let node = node.disk_image().flip_bit_in_payload(WAL_DIR, 2).open().await;
     node.store.force_new_cluster(Addresses::default()).await.unwrap();
-    let mut node = node.disk_image().open().await;
+    let mut node = node.restarted().await;
     node.propose_batches(2, &[(5, SMALL_PAYLOAD_BYTES)]).await;
     node.apply_all_entries().await;
     assert_eq!(
@@ -201,10 +196,9 @@ async fn a_raft_entry_whose_batch_is_lost_is_kept_and_its_offsets_are_marked_mis
     node.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES)]).await;
     let flipped = node.disk_image().flip_bit_in_payload("", 1).open().await;
     node.propose_batches(1, &[(2, SMALL_PAYLOAD_BYTES)]).await;
-    let lost = node.disk_image().open_with_engine_files_from(&empty).await.unwrap();
-    node.apply_all_entries().await;
-    node.checkpoint_and_purge_log().await;
-    let checkpointed = node.disk_image().open_with_engine_files_from(&empty).await.unwrap();
+    let lost = node.disk_image().open_with(&empty).await;
+    node.apply_and_checkpoint().await;
+    let checkpointed = node.disk_image().open_with(&empty).await;
     for (mut node, tags) in [(flipped, &[0][..]), (lost, &[0, 2]), (checkpointed, &[0, 0])] {
         node.apply_all_entries().await;
         assert_eq!(
@@ -221,16 +215,12 @@ async fn a_node_without_its_vote_or_its_catalog_must_be_replaced() {
     for name in ["cluster/node", "cluster-node"] {
         fs::remove_file(image.path(name)).unwrap();
     }
-    assert!(
-        expect_unrepairable(image.open_with_engine_files_from(&image))
-            .await
-            .contains("vote is lost")
-    );
+    assert!(expect_unrepairable(image.try_open_with(&image)).await.contains("vote is lost"));
     let before = leader.disk_image();
     leader.change_catalog(1, |catalog| catalog.create_stream("other")).await;
     leader.checkpoint_and_purge_log().await;
     assert!(
-        expect_unrepairable(leader.disk_image().open_with_engine_files_from(&before))
+        expect_unrepairable(leader.disk_image().try_open_with(&before))
             .await
             .contains("catalog is older")
     );

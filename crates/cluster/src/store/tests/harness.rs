@@ -10,6 +10,7 @@ use std::{fs, io, task};
 
 use bytes::Bytes;
 use corelog::internal::format::admit;
+use corelog::replication::Log;
 use corelog::streams::Catalog;
 use corelog::{BatchBuilder, Engine, Limits, Message, PartitionId, Poll, TopicConfig};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
@@ -19,6 +20,7 @@ use tempfile::TempDir;
 use crate::entry::{Command, Entry, LeaderId, LogId, PartitionIncarnation, UnstampedBatch};
 use crate::net::peers::Peers;
 use crate::shared_state::{RunningNode, SharedNodeState};
+use crate::store::engine_calls::offset_after_damage;
 use crate::store::{Checkpoint, ReadOutcome, Store, open_wal};
 use crate::timing::ElectionTimeout;
 use crate::{Addresses, Credentials, DIRECTORY, Options, Record};
@@ -69,6 +71,17 @@ fn options(dir: &Path) -> Options {
     Options::new(dir, Addresses::default(), Credentials::load(&secret, None).unwrap())
 }
 
+/// Returns the command that appends a batch of `count` equal messages.
+pub(super) fn send_command(
+    partition: PartitionIncarnation,
+    payload: &[u8],
+    count: usize,
+) -> Command {
+    let bytes = BatchBuilder::build((0..count).map(|_| Message::new(payload))).unwrap();
+    let validation_proof = admit(&bytes).unwrap();
+    Command::Send(Box::new(UnstampedBatch { partition, validation_proof, bytes }))
+}
+
 pub(super) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId { term, node_id: 1 }, index)
 }
@@ -108,10 +121,7 @@ impl DiskImage {
 
     /// Opens a node as after a crash, with the cluster's directory from this image and all other
     /// files from `engine`.
-    pub(super) async fn open_with_engine_files_from(
-        &self,
-        engine: &DiskImage,
-    ) -> io::Result<TestNode> {
+    pub(super) async fn try_open_with(&self, engine: &DiskImage) -> io::Result<TestNode> {
         let dir = temp_dir();
         copy_dir(engine.0.path(), dir.path());
         fs::remove_dir_all(dir.path().join(DIRECTORY)).unwrap();
@@ -119,8 +129,13 @@ impl DiskImage {
         TestNode::open(dir).await
     }
 
+    /// Like [`DiskImage::try_open_with`], for a startup that must succeed.
+    pub(super) async fn open_with(&self, engine: &DiskImage) -> TestNode {
+        self.try_open_with(engine).await.unwrap()
+    }
+
     pub(super) async fn open(&self) -> TestNode {
-        self.open_with_engine_files_from(self).await.unwrap()
+        self.open_with(self).await
     }
 
     /// Starts a node, aborts the startup after polling it `steps` times, and returns the resulting
@@ -161,7 +176,22 @@ impl TestNode {
         catalog.create_stream("shop").await.unwrap();
         catalog.create_topic("shop", "orders", config).await.unwrap();
         node.store.bootstrap(Addresses::default()).await.unwrap();
-        node.disk_image().open().await
+        node.restarted().await
+    }
+
+    pub(super) async fn leader_and_follower() -> (TestNode, TestNode) {
+        let leader = TestNode::bootstrapped().await;
+        let follower = leader.new_follower().await;
+        (leader, follower)
+    }
+
+    /// Opens a copy of this node's files, as after a crash.
+    pub(super) async fn restarted(&self) -> TestNode {
+        self.disk_image().open().await
+    }
+
+    pub(super) fn log(&self) -> Log {
+        self.store.engine_client.log(PARTITION_ID)
     }
 
     /// Bootstraps a new cluster from a backup of this node.
@@ -170,7 +200,7 @@ impl TestNode {
         self.store.engine_client.backup(dir.path()).await.unwrap();
         let node = TestNode::open(dir).await.unwrap();
         node.store.bootstrap(Addresses::default()).await.unwrap();
-        node.disk_image().open().await
+        node.restarted().await
     }
 
     /// Creates another node, which has installed this node's checkpoint.
@@ -246,14 +276,7 @@ impl TestNode {
     /// filled with the tag byte.
     pub(super) async fn propose_batches(&mut self, term: u64, batches: &[(u8, usize)]) {
         let partition = self.partition();
-        let send = |&(tag, len): &(u8, usize)| {
-            let bytes = BatchBuilder::build([Message::new(&vec![tag; len])]).unwrap();
-            Command::Send(Box::new(UnstampedBatch {
-                partition,
-                validation_proof: admit(&bytes).unwrap(),
-                bytes,
-            }))
-        };
+        let send = |&(tag, len): &(u8, usize)| send_command(partition, &vec![tag; len], 1);
         self.propose(term, batches.iter().map(send)).await;
     }
 
@@ -268,21 +291,12 @@ impl TestNode {
     /// 0 where the message is damaged or missing.
     pub(super) async fn payload_tags_by_offset(&self) -> Vec<u8> {
         let mut tags = Vec::new();
-        for offset in 0..self.store.engine_client.log(PARTITION_ID).bounds().await.unwrap().visible
-        {
-            tags.push(
-                match self
-                    .store
-                    .engine_client
-                    .poll(PARTITION_ID, Poll::offset(offset).max_messages(1))
-                    .await
-                {
-                    Ok(records) => records.iter().next().unwrap().unwrap().payload()[0],
-                    Err(error) => {
-                        crate::store::engine_calls::offset_after_damage(&error).map(|_| 0).unwrap()
-                    }
-                },
-            );
+        for offset in 0..self.log().bounds().await.unwrap().visible {
+            let poll = Poll::offset(offset).max_messages(1);
+            tags.push(match self.store.engine_client.poll(PARTITION_ID, poll).await {
+                Ok(records) => records.iter().next().unwrap().unwrap().payload()[0],
+                Err(error) => offset_after_damage(&error).map(|_| 0).unwrap(),
+            });
         }
         tags
     }
@@ -319,6 +333,21 @@ impl TestNode {
 
     pub(super) async fn apply_all_entries(&mut self) {
         self.apply_below(u64::MAX).await;
+    }
+
+    pub(super) async fn apply_and_checkpoint(&mut self) {
+        self.apply_all_entries().await;
+        self.checkpoint_and_purge_log().await;
+    }
+
+    pub(super) async fn apply_and_read_tags(&mut self) -> Vec<u8> {
+        self.apply_all_entries().await;
+        self.payload_tags_by_offset().await
+    }
+
+    pub(super) async fn apply_and_read_visible_tags(&mut self) -> Vec<u8> {
+        self.apply_all_entries().await;
+        self.visible_payload_tags().await
     }
 
     pub(super) async fn apply_below(&mut self, end: u64) {
@@ -396,13 +425,7 @@ impl TestNode {
 
     /// Returns the partition's batches, including those that are not visible yet.
     pub(super) async fn stored_batches(&self) -> Vec<Vec<u8>> {
-        let records = self
-            .store
-            .engine_client
-            .log(PARTITION_ID)
-            .read_batches(Poll::first().max_bytes(usize::MAX))
-            .await
-            .unwrap();
+        let records = self.log().read_batches(Poll::first().max_bytes(usize::MAX)).await.unwrap();
         records.batches().map(|batch| batch.unwrap().bytes().to_vec()).collect()
     }
 }

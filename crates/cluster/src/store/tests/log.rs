@@ -20,8 +20,7 @@ async fn a_large_batch_is_written_once_and_nothing_is_visible_before_it_is_appli
     assert!(node.store.state().wal_bytes_since_checkpoint < 2000);
     node.apply_below(2).await;
     assert_eq!(node.visible_payload_tags().await, [1]);
-    node.apply_all_entries().await;
-    assert_eq!(node.visible_payload_tags().await, [1, 2, 3]);
+    assert_eq!(node.apply_and_read_visible_tags().await, [1, 2, 3]);
 }
 
 #[tokio::test]
@@ -40,16 +39,14 @@ async fn a_log_truncation_truncates_the_partition_and_its_offsets_are_reused() {
     node.store.truncate_after(Some(log_id(1, 1))).await.unwrap();
     assert_eq!(node.stored_batches().await.len(), 1);
     node.propose_batches(2, &[(5, SMALL_PAYLOAD_BYTES), (6, LARGE_PAYLOAD_BYTES)]).await;
-    for mut node in [node.disk_image().open().await, node] {
-        node.apply_all_entries().await;
-        assert_eq!(node.visible_payload_tags().await, [1, 5, 6]);
+    for mut node in [node.restarted().await, node] {
+        assert_eq!(node.apply_and_read_visible_tags().await, [1, 5, 6]);
     }
 }
 
 #[tokio::test]
 async fn a_follower_accepts_batches_for_a_partition_that_it_has_not_created_yet() {
-    let mut leader = TestNode::bootstrapped().await;
-    let mut follower = leader.new_follower().await;
+    let (mut leader, mut follower) = TestNode::leader_and_follower().await;
     leader.change_catalog(1, |catalog| catalog.delete_topic("shop", "orders")).await;
     leader
         .change_catalog(1, |catalog| catalog.create_topic("shop", "other", TopicConfig::default()))
@@ -58,15 +55,14 @@ async fn a_follower_accepts_batches_for_a_partition_that_it_has_not_created_yet(
         .propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES), (2, 5 << 20), (3, LARGE_PAYLOAD_BYTES)])
         .await;
     follower.replicate_from(&leader, 1..5).await;
-    let mut follower = follower.disk_image().open().await;
+    let mut follower = follower.restarted().await;
     follower.apply_below(3).await;
     follower.replicate_from(&leader, 5..6).await;
     assert!(
         follower.store.state().wal_bytes_since_checkpoint < LARGE_PAYLOAD_BYTES,
         "the last batch bypasses the WAL"
     );
-    follower.apply_all_entries().await;
-    assert_eq!(follower.visible_payload_tags().await, [1, 2, 3]);
+    assert_eq!(follower.apply_and_read_visible_tags().await, [1, 2, 3]);
     assert!(follower.stored_batches().await == leader.stored_batches().await);
 }
 
@@ -81,7 +77,7 @@ async fn a_follower_skips_batches_that_the_leader_has_deleted_and_stores_the_lat
         follower.replicate_from(&leader, 1..2).await;
         leader.trim(1, 4).await;
         follower.replicate_from(&leader, 2..8).await;
-        for mut follower in [follower.disk_image().open().await, follower] {
+        for mut follower in [follower.restarted().await, follower] {
             follower.apply_below(7).await;
             if level == FeatureLevel::Two {
                 assert_eq!(
@@ -90,8 +86,7 @@ async fn a_follower_skips_batches_that_the_leader_has_deleted_and_stores_the_lat
                     "only a committed start offset deletes messages"
                 );
             }
-            follower.apply_all_entries().await;
-            assert_eq!(follower.visible_payload_tags().await, [5, 6]);
+            assert_eq!(follower.apply_and_read_visible_tags().await, [5, 6]);
             // Files below the start offset are removed in the background.
             let expected = leader.stored_batches().await;
             let count = || block_on(follower.stored_batches()).len();
@@ -103,17 +98,14 @@ async fn a_follower_skips_batches_that_the_leader_has_deleted_and_stores_the_lat
 
 #[tokio::test]
 async fn batches_of_a_purged_topic_are_replicated_without_payload_and_do_not_reappear() {
-    let mut leader = TestNode::bootstrapped().await;
-    let mut follower = leader.new_follower().await;
+    let (mut leader, mut follower) = TestNode::leader_and_follower().await;
     leader.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES), (2, LARGE_PAYLOAD_BYTES)]).await;
     leader.change_catalog(1, |catalog| catalog.purge_topic("shop", "orders")).await;
     leader.propose_batches(1, &[(3, LARGE_PAYLOAD_BYTES)]).await;
     follower.replicate_from(&leader, 1..3).await;
-    follower.apply_all_entries().await;
-    assert_eq!(follower.payload_tags_by_offset().await, [0, 0]);
+    assert_eq!(follower.apply_and_read_tags().await, [0, 0]);
     follower.replicate_from(&leader, 3..5).await;
-    follower.apply_all_entries().await;
-    assert_eq!(follower.visible_payload_tags().await, [3]);
+    assert_eq!(follower.apply_and_read_visible_tags().await, [3]);
 }
 
 #[tokio::test]
@@ -153,10 +145,9 @@ async fn after_the_engine_refuses_a_wal_write_later_wal_writes_fail_too() {
     // Simulate a refused record, which advances the writer's offset but not the engine's.
     node.store.write_lock.lock().await.next_offset += 1;
     node.store.truncate_log(1).await.unwrap_err();
-    let mut node = node.disk_image().open().await;
-    node.apply_all_entries().await;
+    let mut node = node.restarted().await;
     assert_eq!(
-        (node.visible_payload_tags().await, node.store.may_have_lost_entries()),
+        (node.apply_and_read_visible_tags().await, node.store.may_have_lost_entries()),
         (vec![1], false)
     );
 }

@@ -36,19 +36,14 @@ async fn image_with_old_durable_mark(
 #[tokio::test]
 async fn damage_above_the_durable_mark_loses_only_the_damaged_batch() {
     for (checkpointed, in_header) in [(0, false), (4, false), (5, true)] {
-        let image = image_with_old_durable_mark(
-            &mut TestNode::bootstrapped().await,
-            [1, 2, 3, 4, 5],
-            checkpointed,
-        )
-        .await;
+        let mut node = TestNode::bootstrapped().await;
+        let image = image_with_old_durable_mark(&mut node, [1, 2, 3, 4, 5], checkpointed).await;
         image.damage_tagged_payload("", 2, |bytes, at| {
             bytes[at - if in_header { 150 } else { 0 }] ^= 0x80
         });
         let node = image.open().await;
-        for mut node in [node.disk_image().open().await, node] {
-            node.apply_all_entries().await;
-            assert_eq!(node.payload_tags_by_offset().await, [1, 0, 3, 4, 5], "{checkpointed}");
+        for mut node in [node.restarted().await, node] {
+            assert_eq!(node.apply_and_read_tags().await, [1, 0, 3, 4, 5], "{checkpointed}");
         }
     }
 }
@@ -56,17 +51,15 @@ async fn damage_above_the_durable_mark_loses_only_the_damaged_batch() {
 #[tokio::test]
 async fn quarantined_batches_that_do_not_match_the_raft_log_are_not_restored() {
     let mut node = TestNode::bootstrapped().await;
-    let mut other = node.disk_image().open().await;
+    let mut other = node.restarted().await;
     let abandoned = image_with_old_durable_mark(&mut other, [6, 7, 8, 9, 10], 0)
         .await
         .flip_bit_in_payload("", 6);
     let mut node = image_with_old_durable_mark(&mut node, [1, 2, 3, 4, 5], 5)
         .await
-        .open_with_engine_files_from(&abandoned)
-        .await
-        .unwrap();
-    node.apply_all_entries().await;
-    assert_eq!(node.payload_tags_by_offset().await, [0; 5]);
+        .open_with(&abandoned)
+        .await;
+    assert_eq!(node.apply_and_read_tags().await, [0; 5]);
 }
 
 #[tokio::test]
@@ -77,8 +70,7 @@ async fn segments_after_a_damaged_batch_are_restored_from_quarantine() {
     let image = node.disk_image().flip_bit_in_payload("", 2);
     fs::write(image.path(MANIFEST_PATH), manifest).unwrap();
     let mut node = image.open().await;
-    node.apply_all_entries().await;
-    assert_eq!(node.payload_tags_by_offset().await, [1, 0, 3, 4, 5, 6]);
+    assert_eq!(node.apply_and_read_tags().await, [1, 0, 3, 4, 5, 6]);
 }
 
 #[tokio::test]
@@ -93,10 +85,9 @@ async fn quarantined_batches_are_restored_even_after_entry_loss_or_during_a_snap
             .save_hard_state(|hard_state| (hard_state.is_suspect, hard_state.staging_until) = state)
             .await
             .unwrap();
-        let mut node = node.disk_image().open_with_engine_files_from(&engine).await.unwrap();
-        node.apply_all_entries().await;
+        let mut node = node.disk_image().open_with(&engine).await;
         assert_eq!(
-            node.payload_tags_by_offset().await,
+            node.apply_and_read_tags().await,
             [1, 0, 3, 4, 5],
             "{is_suspect} {checkpointed}"
         );
@@ -113,30 +104,20 @@ async fn offsets_received_in_a_snapshot_are_not_refilled_with_older_quarantined_
         .save_hard_state(|hard_state| (hard_state.staging_until, hard_state.staged) = state)
         .await
         .unwrap();
-    assert_eq!(
-        node.disk_image()
-            .open_with_engine_files_from(&engine)
-            .await
-            .unwrap()
-            .payload_tags_by_offset()
-            .await,
-        [0; 5]
-    );
+    assert_eq!(node.disk_image().open_with(&engine).await.payload_tags_by_offset().await, [0; 5]);
 }
 
 #[tokio::test]
 async fn an_interrupted_startup_keeps_the_entries_after_a_damaged_batch() {
+    let mut node = TestNode::bootstrapped().await;
     let image =
-        image_with_old_durable_mark(&mut TestNode::bootstrapped().await, [1, 2, 3, 4, 5], 4)
-            .await
-            .flip_bit_in_payload("", 2);
+        image_with_old_durable_mark(&mut node, [1, 2, 3, 4, 5], 4).await.flip_bit_in_payload("", 2);
     for steps in 1.. {
         let Some(interrupted) = image.interrupt_startup(steps).await else {
             return assert!(steps > 5);
         };
         let mut node = interrupted.open().await;
-        node.apply_all_entries().await;
-        assert_eq!(node.payload_tags_by_offset().await, [1, 0, 3, 4, 5], "after {steps} steps");
+        assert_eq!(node.apply_and_read_tags().await, [1, 0, 3, 4, 5], "after {steps} steps");
         assert!(!node.disk_image().path("cluster/shortened").exists());
     }
 }
@@ -155,8 +136,7 @@ async fn a_node_without_entries_serves_a_quarantined_batch_that_matches_a_peers_
     let same = image_with_old_durable_mark(&mut leader, [1, 2, 3, 4, 0], 0).await;
     let abandoned = image_with_old_durable_mark(&mut before.open().await, [1, 2, 3, 4, 0], 0).await;
     for (engine, is_same) in [(same, true), (abandoned, false)] {
-        let node =
-            before.open_with_engine_files_from(&engine.flip_bit_in_payload("", 1)).await.unwrap();
+        let node = before.open_with(&engine.flip_bit_in_payload("", 1)).await;
         for (index, tag) in (1..).zip([None, Some(2), Some(3), Some(4), Some(0)]) {
             let batch = leader.store.state().batch_of_entry(index).unwrap().clone();
             let served = first_payload_tag(node.store.serve_batch_of_entry(index, &batch).await);
@@ -172,7 +152,7 @@ async fn a_quarantined_batch_that_a_snapshot_lacks_is_served_only_if_proven_to_b
     image_with_old_durable_mark(&mut leader, [1, 2, 4, 5, 6], 5).await;
     let mut other = before.open().await;
     image_with_old_durable_mark(&mut other, [1, 2, 4, 5, 6], 0).await;
-    let sealed = leader.disk_image().open().await;
+    let sealed = leader.restarted().await;
     // A quarantined batch is proven to be committed if intact batches lead from it to a batch of
     // the snapshot, or to the end that the checkpoint records. The last two cases lack that proof:
     // one has damage in between, and the other has different batches at the same offsets.
@@ -185,7 +165,7 @@ async fn a_quarantined_batch_that_a_snapshot_lacks_is_served_only_if_proven_to_b
         let engine =
             history.disk_image().flip_bit_in_payload("", 1).flip_bit_in_payload("", also_damaged);
         fs::copy(before.path(MANIFEST_PATH), engine.path(MANIFEST_PATH)).unwrap();
-        let mut node = before.open_with_engine_files_from(&engine).await.unwrap();
+        let mut node = before.open_with(&engine).await;
         node.install_snapshot_from(&sealed.disk_image().flip_bit_in_payload("", lost).open().await)
             .await;
         assert_eq!(node.payload_tags_by_offset().await[offset], 0);

@@ -21,8 +21,7 @@ const PAYLOAD_LENGTHS_PER_TEST_CASE: [[usize; 3]; 3] = [
 async fn node_with_batches_and_empty_peer(
     [first, second, third]: [usize; 3],
 ) -> (TestNode, TestNode) {
-    let mut holder = TestNode::bootstrapped().await;
-    let peer = holder.new_follower().await;
+    let (mut holder, peer) = TestNode::leader_and_follower().await;
     holder.propose_batches(1, &[(1, first), (2, second), (3, third)]).await;
     (holder, peer)
 }
@@ -46,10 +45,9 @@ async fn install_snapshot_and_restart(
     term: u64,
 ) -> TestNode {
     leader.propose(term, [Command::Dropped]).await;
-    leader.apply_all_entries().await;
-    leader.checkpoint_and_purge_log().await;
+    leader.apply_and_checkpoint().await;
     holder.install_snapshot_from(&leader).await;
-    holder.disk_image().open().await
+    holder.restarted().await
 }
 
 async fn serves_first_batch_to_peers(node: &TestNode) -> bool {
@@ -124,7 +122,7 @@ async fn batches_whose_raft_entries_were_lost_are_kept_if_a_snapshot_confirms_th
 async fn local_batches_that_a_snapshot_lacks_and_cannot_confirm_are_quarantined_and_not_served() {
     for lengths in PAYLOAD_LENGTHS_PER_TEST_CASE {
         let (holder, mut leader) = node_with_batches_and_empty_peer(lengths).await;
-        let mut other = leader.disk_image().open().await;
+        let mut other = leader.restarted().await;
         other.propose_batches(2, &lengths.map(|len| (9, len))).await;
         replicate_entries_without_payload(&mut leader, &other, 1..4).await;
         let holder = install_snapshot_and_restart(holder, leader, 2).await;

@@ -13,8 +13,7 @@ use crate::replicate::snapshot;
 /// Returns a leader of term 2 that has applied the batches tagged 1 to 6, and a follower that has
 /// the first batch and four entries of term 1 that were never committed.
 async fn leader_and_diverged_follower() -> (TestNode, TestNode) {
-    let mut leader = TestNode::bootstrapped().await;
-    let mut follower = leader.new_follower().await;
+    let (mut leader, mut follower) = TestNode::leader_and_follower().await;
     leader.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES)]).await;
     follower.replicate_from(&leader, 1..2).await;
     follower
@@ -51,16 +50,14 @@ async fn a_snapshot_replaces_uncommitted_batches_on_a_diverged_follower() {
     follower.install_snapshot_from(&leader).await;
     leader.propose_batches(2, &[(7, LARGE_PAYLOAD_BYTES)]).await;
     follower.replicate_from(&leader, 7..8).await;
-    let mut follower = follower.disk_image().open().await;
-    follower.apply_all_entries().await;
-    assert_eq!(follower.visible_payload_tags().await, [1, 2, 3, 4, 5, 6, 7]);
+    let mut follower = follower.restarted().await;
+    assert_eq!(follower.apply_and_read_visible_tags().await, [1, 2, 3, 4, 5, 6, 7]);
     assert!(follower.stored_batches().await == leader.stored_batches().await);
 }
 
 #[tokio::test]
 async fn uncommitted_batches_beyond_a_snapshot_are_dropped_unless_the_log_matches_it() {
-    let mut leader = TestNode::bootstrapped().await;
-    let mut agrees = leader.new_follower().await;
+    let (mut leader, mut agrees) = TestNode::leader_and_follower().await;
     let mut differs = leader.new_follower().await;
     differs.propose_batches(1, &[(90, LARGE_PAYLOAD_BYTES)]).await;
     leader.change_catalog(2, |catalog| catalog.create_stream("one")).await;
@@ -72,9 +69,8 @@ async fn uncommitted_batches_beyond_a_snapshot_are_dropped_unless_the_log_matche
     differs.install_snapshot_from(&leader).await;
     differs.replicate_from(&leader, 3..4).await;
     for mut follower in [agrees, differs] {
-        follower.apply_all_entries().await;
         assert_eq!(
-            (follower.visible_payload_tags().await, follower.store.catalog.streams().len()),
+            (follower.apply_and_read_visible_tags().await, follower.store.catalog.streams().len()),
             (vec![1], 3)
         );
     }
@@ -82,8 +78,7 @@ async fn uncommitted_batches_beyond_a_snapshot_are_dropped_unless_the_log_matche
 
 #[tokio::test]
 async fn entries_beyond_a_snapshot_from_the_same_leader_are_kept_and_applied() {
-    let mut leader = TestNode::bootstrapped().await;
-    let follower = leader.new_follower().await;
+    let (mut leader, follower) = TestNode::leader_and_follower().await;
     let bootstrap_log_id = leader.store.state().last_log_id();
     leader.propose_batches(2, &[1, 2, 3, 4].map(|tag| (tag, SMALL_PAYLOAD_BYTES))).await;
     leader.store.evict_cached_batches(u64::MAX);
@@ -131,14 +126,13 @@ async fn a_snapshot_transfer_resumes_after_a_crash_from_the_last_synced_batch() 
 #[tokio::test]
 async fn another_leader_can_send_entries_after_an_interrupted_transfer() {
     let (mut leader, mut follower) = leader_and_diverged_follower().await;
-    let other = leader.disk_image().open().await;
+    let other = leader.restarted().await;
     leader.checkpoint_and_purge_log().await;
     follower.stage_snapshot_and_count_batches(&leader, 4).await;
     follower.store.sync_staged_batches().await.unwrap();
     follower.store.truncate_after(Some(log_id(1, 1))).await.unwrap();
     follower.replicate_from(&other, 2..7).await;
-    follower.apply_all_entries().await;
-    assert_eq!(follower.visible_payload_tags().await, [1, 2, 3, 4, 5, 6]);
+    assert_eq!(follower.apply_and_read_visible_tags().await, [1, 2, 3, 4, 5, 6]);
     assert!(follower.stored_batches().await == leader.stored_batches().await);
 }
 
@@ -148,17 +142,15 @@ async fn a_snapshot_transfer_begins_at_the_leaders_start_offset() {
     leader.trim(2, 5).await;
     leader.checkpoint_and_purge_log().await;
     assert_eq!(follower.install_snapshot_from(&leader).await, 1);
-    assert_eq!(follower.disk_image().open().await.visible_payload_tags().await, [6]);
+    assert_eq!(follower.restarted().await.visible_payload_tags().await, [6]);
 }
 
 #[tokio::test]
 async fn batches_missing_from_a_snapshot_leave_offset_gaps_and_other_batches_are_kept() {
-    let mut leader = TestNode::bootstrapped().await;
-    let mut follower = leader.new_follower().await;
+    let (mut leader, mut follower) = TestNode::leader_and_follower().await;
     leader.propose_batches(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE_PAYLOAD_BYTES))).await;
     follower.replicate_from(&leader, 1..3).await;
-    leader.apply_all_entries().await;
-    leader.checkpoint_and_purge_log().await;
+    leader.apply_and_checkpoint().await;
     let damaged =
         leader.disk_image().flip_bit_in_payload("", 2).flip_bit_in_payload("", 6).open().await;
     assert_eq!(damaged.new_follower().await.payload_tags_by_offset().await, [1, 0, 3, 4, 5, 0]);

@@ -8,10 +8,7 @@ use crate::entry::Batch;
 
 /// Returns how many copies of the leader's only batch `node` would write if it arrived with an
 /// entry, and if it arrived with a snapshot.
-async fn batch_copies_needed_by_append_and_snapshot(
-    node: &TestNode,
-    leader: &TestNode,
-) -> [u64; 2] {
+async fn copies_needed(node: &TestNode, leader: &TestNode) -> [u64; 2] {
     let bodies: Vec<Bytes> = leader.stored_batches().await.into_iter().map(Bytes::from).collect();
     let batch = Batch::new(leader.partition(), &BatchHeader::parse(&bodies[0]).unwrap());
     let appended = node.store.disk_bytes_needed_for_entry(log_id(2, 1), &batch).await.unwrap();
@@ -23,32 +20,19 @@ async fn batch_copies_needed_by_append_and_snapshot(
 #[tokio::test]
 async fn a_batch_needs_disk_space_unless_the_node_already_stores_it() {
     for (len, in_entry_log) in [(SMALL_PAYLOAD_BYTES, 1), (LARGE_PAYLOAD_BYTES, 0)] {
-        let mut leader = TestNode::bootstrapped().await;
-        let mut diverged = leader.new_follower().await;
+        let (mut leader, mut diverged) = TestNode::leader_and_follower().await;
         let mut current = leader.new_follower().await;
         diverged.propose_batches(1, &[(9, LARGE_PAYLOAD_BYTES)]).await;
         leader.propose_batches(2, &[(1, len)]).await;
         leader.apply_all_entries().await;
-        assert_eq!(
-            batch_copies_needed_by_append_and_snapshot(&current, &leader).await,
-            [in_entry_log + 1, 1]
-        );
-        assert_eq!(
-            batch_copies_needed_by_append_and_snapshot(&diverged, &leader).await,
-            [in_entry_log + 1, 1]
-        );
+        assert_eq!(copies_needed(&current, &leader).await, [in_entry_log + 1, 1]);
+        assert_eq!(copies_needed(&diverged, &leader).await, [in_entry_log + 1, 1]);
 
         current.replicate_from(&leader, 1..2).await;
-        assert_eq!(
-            batch_copies_needed_by_append_and_snapshot(&current, &leader).await,
-            [0, in_entry_log]
-        );
+        assert_eq!(copies_needed(&current, &leader).await, [0, in_entry_log]);
 
         leader.checkpoint_and_purge_log().await;
         diverged.stage_snapshot_and_count_batches(&leader, 1).await;
-        assert_eq!(
-            batch_copies_needed_by_append_and_snapshot(&diverged, &leader).await,
-            [in_entry_log, 0]
-        );
+        assert_eq!(copies_needed(&diverged, &leader).await, [in_entry_log, 0]);
     }
 }

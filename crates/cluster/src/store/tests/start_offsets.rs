@@ -17,14 +17,7 @@ async fn node_with_six_batches() -> TestNode {
 }
 
 async fn plan_deletion(node: &TestNode) -> Command {
-    let plan = node
-        .store
-        .engine_client
-        .log(PARTITION_ID)
-        .plan_start(Deletion::Oldest(1))
-        .await
-        .unwrap()
-        .unwrap();
+    let plan = node.log().plan_start(Deletion::Oldest(1)).await.unwrap().unwrap();
     Command::Delete(node.next_index(), vec![(node.partition(), plan)])
 }
 
@@ -41,11 +34,9 @@ async fn a_planned_deletion_is_dropped_if_the_catalog_or_consumer_offsets_change
         node.propose(1, [outdated, offset(2), plan_deletion(&node).await]).await;
         node.apply_all_entries().await;
         node.propose(1, [plan_deletion(&node).await, offset(3)]).await;
-        node.apply_all_entries().await;
-        assert_eq!(node.visible_payload_tags().await, [1, 2, 3, 4, 5, 6]);
+        assert_eq!(node.apply_and_read_visible_tags().await, [1, 2, 3, 4, 5, 6]);
         node.propose(1, [plan_deletion(&node).await]).await;
-        node.apply_all_entries().await;
-        assert_eq!(node.visible_payload_tags().await, [5, 6]);
+        assert_eq!(node.apply_and_read_visible_tags().await, [5, 6]);
         assert_eq!(
             node.store
                 .state()
@@ -66,7 +57,7 @@ async fn a_start_offset_inside_a_segment_survives_a_restart_and_a_snapshot() {
     node.trim(1, 2).await;
     node.checkpoint_and_purge_log().await;
     follower.install_snapshot_from(&node).await;
-    for node in [node.disk_image().open().await, follower] {
+    for node in [node.restarted().await, follower] {
         assert_eq!(
             (node.visible_payload_tags().await, node.stored_batches().await.len()),
             (vec![3, 4, 5, 6], 6)
@@ -91,7 +82,7 @@ async fn a_snapshot_with_a_later_start_offset_installs_over_visible_but_unapplie
         follower.replicate_from(&leader, first..first + 3).await;
         // Make the batches visible without applying them. As with evicted batches after a restart,
         // only the partition then records that they are committed.
-        follower.store.engine_client.log(PARTITION_ID).set_visible(visible).await.unwrap();
+        follower.log().set_visible(visible).await.unwrap();
         leader.propose_batches(2, &[4, 5, 6].map(|tag| (tag, LARGE_PAYLOAD_BYTES))).await;
         leader.apply_all_entries().await;
         leader.trim(2, 4).await;
