@@ -4,8 +4,10 @@
 use super::*;
 
 const PARTITION: PartitionId = PartitionId::new(ADMIN_WORKLOAD_STREAM_ID, 0, 0);
-const CREATE_NO_FSYNC_TOPIC: AdminChange =
-    AdminChange::CreateTopic { topic: 0, name: 1, partitions: 1, enforce_fsync: false };
+
+fn create(topic: u32, name: u64, partitions: u32, enforce_fsync: bool) -> AdminChange {
+    AdminChange::CreateTopic { topic, name, partitions, enforce_fsync }
+}
 
 fn key(nth: u32) -> BatchKey {
     BatchKey::new(7, 0, nth)
@@ -22,7 +24,7 @@ impl Fixture {
     /// Creates a model with one topic of one partition.
     fn new() -> Fixture {
         let mut fixture = Fixture::default();
-        fixture.request_and_acknowledge(CREATE_NO_FSYNC_TOPIC, 0);
+        fixture.request_and_acknowledge(create(0, 1, 1, false));
         fixture
     }
 
@@ -32,11 +34,17 @@ impl Fixture {
             .expect("the request is valid");
     }
 
-    fn request_and_acknowledge(&mut self, change: AdminChange, start: u64) {
+    fn acknowledge_change(
+        &mut self,
+        change: AdminChange,
+        start: u64,
+    ) -> Result<(), StreamViolation> {
+        self.model.record_event(&Event::AdminChangeAcked { change, start_offset_after_trim: start })
+    }
+
+    fn request_and_acknowledge(&mut self, change: AdminChange) {
         self.request(change.clone());
-        self.model
-            .record_event(&Event::AdminChangeAcked { change, start_offset_after_trim: start })
-            .expect("the change is valid");
+        self.acknowledge_change(change, 0).expect("the change is valid");
     }
 
     fn submit(&mut self, level: Ack) -> BatchKey {
@@ -63,10 +71,12 @@ impl Fixture {
     }
 
     fn store_offset(&mut self, offset: Option<u64>, level: Ack) {
-        self.request_and_acknowledge(
-            AdminChange::StoreOffset { partition: PARTITION, consumer_id: 0, offset, level },
-            0,
-        );
+        self.request_and_acknowledge(AdminChange::StoreOffset {
+            partition: PARTITION,
+            consumer_id: 0,
+            offset,
+            level,
+        });
     }
 
     /// Returns the snapshot of the first partition.
@@ -75,10 +85,15 @@ impl Fixture {
     }
 
     /// Whether the model accepts this snapshot after `crash`.
-    fn accepts_snapshot_after(&self, crash: Crash, snapshot: &StreamSnapshot) -> bool {
+    fn accepts(&self, crash: Crash, snapshot: &StreamSnapshot) -> bool {
         let mut after = self.model.clone();
         after.record_crash(crash);
         after.check_snapshot(snapshot).is_ok()
+    }
+
+    /// Whether the model accepts its own snapshot after `crash`, with `change` applied to it.
+    fn accepts_changed(&self, crash: Crash, change: impl FnOnce(&mut PartitionSnapshot)) -> bool {
+        self.accepts(crash, &self.snapshot_with(change))
     }
 
     /// Returns the model's snapshot with `change` applied to its first partition.
@@ -100,13 +115,10 @@ fn drop_last_batches(count: usize) -> impl FnOnce(&mut PartitionSnapshot) {
 #[test]
 fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
     let mut fixture = Fixture::new();
-    fixture.request_and_acknowledge(
-        AdminChange::CreateTopic { topic: 1, name: 2, partitions: 2, enforce_fsync: true },
-        0,
-    );
+    fixture.request_and_acknowledge(create(1, 2, 2, true));
     fixture.append(2, Ack::Durable);
     let changes = [
-        AdminChange::CreateTopic { topic: 2, name: 3, partitions: 3, enforce_fsync: false },
+        create(2, 3, 3, false),
         AdminChange::RenameTopic { topic: 0, name: 4 },
         AdminChange::PurgeTopic { topic: 0 },
         AdminChange::DeleteTopic { topic: 1 },
@@ -118,39 +130,26 @@ fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
         let mut requested = fixture.clone();
         let mut done = fixture.clone();
         requested.request(change.clone());
-        done.request_and_acknowledge(change.clone(), 0);
+        done.request_and_acknowledge(change.clone());
         let after = done.model.snapshot();
         for crash in [Crash::Kill, Crash::PowerCut] {
             assert!(
-                requested.accepts_snapshot_after(crash, &before)
-                    && requested.accepts_snapshot_after(crash, &after),
+                requested.accepts(crash, &before) && requested.accepts(crash, &after),
                 "{change:?}"
             );
             assert!(
-                done.accepts_snapshot_after(crash, &after)
-                    && !done.accepts_snapshot_after(crash, &before),
+                done.accepts(crash, &after) && !done.accepts(crash, &before),
                 "{change:?} undone"
             );
-            assert!(
-                !fixture.accepts_snapshot_after(crash, &after),
-                "{change:?} was never requested"
-            );
+            assert!(!fixture.accepts(crash, &after), "{change:?} was never requested");
         }
     }
     // A partly applied change is rejected.
-    fixture.request(AdminChange::CreateTopic {
-        topic: 2,
-        name: 3,
-        partitions: 3,
-        enforce_fsync: false,
-    });
+    fixture.request(create(2, 3, 3, false));
     let mut half = fixture.clone();
     half.model.unacknowledged.clear();
-    half.request_and_acknowledge(
-        AdminChange::CreateTopic { topic: 2, name: 3, partitions: 2, enforce_fsync: false },
-        0,
-    );
-    assert!(!fixture.accepts_snapshot_after(Crash::Kill, &half.model.snapshot()));
+    half.request_and_acknowledge(create(2, 3, 2, false));
+    assert!(!fixture.accepts(Crash::Kill, &half.model.snapshot()));
 }
 
 #[test]
@@ -164,13 +163,13 @@ fn only_a_prefix_of_the_unacknowledged_changes_may_take_effect() {
     let mut all = fixture.clone();
     for change in &changes {
         fixture.request(change.clone());
-        all.request_and_acknowledge(change.clone(), 0);
+        all.request_and_acknowledge(change.clone());
         states.push(all.model.snapshot());
     }
-    assert!(states.iter().all(|state| fixture.accepts_snapshot_after(Crash::PowerCut, state)));
+    assert!(states.iter().all(|state| fixture.accepts(Crash::PowerCut, state)));
     let mut only_second = Fixture::new();
-    only_second.request_and_acknowledge(changes[1].clone(), 0);
-    assert!(!fixture.accepts_snapshot_after(Crash::PowerCut, &only_second.model.snapshot()));
+    only_second.request_and_acknowledge(changes[1].clone());
+    assert!(!fixture.accepts(Crash::PowerCut, &only_second.model.snapshot()));
 }
 
 #[test]
@@ -180,7 +179,7 @@ fn a_log_must_keep_guaranteed_batches_and_contain_no_unexpected_ones() {
     fixture.append(1, Ack::Written);
     fixture.append(2, Ack::Appended);
     let unacked_key = fixture.submit(Ack::Durable);
-    let allowed = |crash, found: &StreamSnapshot| fixture.accepts_snapshot_after(crash, found);
+    let allowed = |crash, found: &StreamSnapshot| fixture.accepts(crash, found);
     for lost in 0..=5 {
         let found = fixture.snapshot_with(drop_last_batches(lost));
         assert_eq!(allowed(Crash::Kill, &found), lost <= 2, "{lost} were lost");
@@ -211,21 +210,12 @@ fn a_log_must_keep_guaranteed_batches_and_contain_no_unexpected_ones() {
 #[test]
 fn an_enforce_fsync_topic_must_keep_every_acknowledged_batch_and_offset() {
     let mut fixture = Fixture::default();
-    fixture.request_and_acknowledge(
-        AdminChange::CreateTopic { topic: 0, name: 1, partitions: 1, enforce_fsync: true },
-        0,
-    );
+    fixture.request_and_acknowledge(create(0, 1, 1, true));
     fixture.append(2, Ack::Appended);
     fixture.store_offset(Some(1), Ack::Appended);
-    assert!(fixture.accepts_snapshot_after(Crash::PowerCut, &fixture.model.snapshot()));
-    assert!(
-        !fixture
-            .accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1)))
-    );
-    assert!(!fixture.accepts_snapshot_after(
-        Crash::PowerCut,
-        &fixture.snapshot_with(|part| part.offsets_by_consumer.clear())
-    ));
+    assert!(fixture.accepts(Crash::PowerCut, &fixture.model.snapshot()));
+    assert!(!fixture.accepts_changed(Crash::PowerCut, drop_last_batches(1)));
+    assert!(!fixture.accepts_changed(Crash::PowerCut, |part| part.offsets_by_consumer.clear()));
 }
 
 #[test]
@@ -233,17 +223,12 @@ fn purged_or_deleted_batches_must_not_reappear() {
     let mut fixture = Fixture::new();
     fixture.append(3, Ack::Durable);
     let before = fixture.first_partition();
-    fixture.request_and_acknowledge(AdminChange::PurgeTopic { topic: 0 }, 0);
-    assert!(fixture.accepts_snapshot_after(Crash::Kill, &fixture.model.snapshot()));
-    assert!(!fixture.accepts_snapshot_after(
-        Crash::Kill,
-        &fixture.snapshot_with(|part| *part = before.clone())
-    ));
-    fixture.request_and_acknowledge(AdminChange::DeleteTopic { topic: 0 }, 0);
-    fixture.request_and_acknowledge(CREATE_NO_FSYNC_TOPIC, 0);
-    assert!(
-        !fixture.accepts_snapshot_after(Crash::Kill, &fixture.snapshot_with(|part| *part = before))
-    );
+    fixture.request_and_acknowledge(AdminChange::PurgeTopic { topic: 0 });
+    assert!(fixture.accepts(Crash::Kill, &fixture.model.snapshot()));
+    assert!(!fixture.accepts_changed(Crash::Kill, |part| *part = before.clone()));
+    fixture.request_and_acknowledge(AdminChange::DeleteTopic { topic: 0 });
+    fixture.request_and_acknowledge(create(0, 1, 1, false));
+    assert!(!fixture.accepts_changed(Crash::Kill, |part| *part = before));
 }
 
 #[test]
@@ -263,14 +248,13 @@ fn a_stored_offset_must_not_be_older_than_its_last_durable_value() {
         let found = fixture.snapshot_with(|part| {
             part.offsets_by_consumer = offset.map(|offset| (0, offset)).into_iter().collect();
         });
-        fixture.accepts_snapshot_after(Crash::PowerCut, &found)
+        fixture.accepts(Crash::PowerCut, &found)
     };
     let allowed: Vec<_> = (0..10).filter(|offset| at(&fixture, Some(*offset))).collect();
     assert_eq!((allowed, at(&fixture, None)), (vec![4, 6, 8], false));
-    assert!(!fixture.accepts_snapshot_after(
-        Crash::PowerCut,
-        &fixture.snapshot_with(|part| _ = part.offsets_by_consumer.insert(1, 4))
-    ));
+    assert!(
+        !fixture.accepts_changed(Crash::PowerCut, |part| _ = part.offsets_by_consumer.insert(1, 4))
+    );
     // A deleted offset must not reappear.
     fixture.model.unacknowledged.clear();
     fixture.store_offset(None, Ack::Durable);
@@ -286,10 +270,10 @@ fn a_stored_offset_must_not_be_older_than_its_last_durable_value() {
             part.offsets_by_consumer.insert(0, offset);
         })
     };
-    assert!(fixture.accepts_snapshot_after(Crash::Kill, &clamped_to(1)));
+    assert!(fixture.accepts(Crash::Kill, &clamped_to(1)));
     assert!(
-        !fixture.accepts_snapshot_after(Crash::Kill, &clamped_to(3))
-            && !fixture.accepts_snapshot_after(Crash::Kill, &clamped_to(0))
+        !fixture.accepts(Crash::Kill, &clamped_to(3))
+            && !fixture.accepts(Crash::Kill, &clamped_to(0))
     );
 }
 
@@ -305,36 +289,19 @@ fn a_trim_must_end_at_a_batch_boundary_and_keep_unconsumed_messages() {
     };
     let trim = AdminChange::Trim { partition: PARTITION, count: 1 };
     fixture.request(trim.clone());
-    let allowed: Vec<_> = (0..9)
-        .filter(|at| fixture.accepts_snapshot_after(Crash::Kill, &trimmed_to(&fixture, *at)))
-        .collect();
+    let allowed: Vec<_> =
+        (0..9).filter(|at| fixture.accepts(Crash::Kill, &trimmed_to(&fixture, *at))).collect();
     assert_eq!(allowed, [0, 2, 4, 6, 8], "an unacknowledged trim may end at any batch boundary");
-    fixture
-        .model
-        .record_event(&Event::AdminChangeAcked { change: trim.clone(), start_offset_after_trim: 4 })
-        .expect("the trim is valid");
-    assert!(fixture.accepts_snapshot_after(Crash::Kill, &trimmed_to(&fixture, 4)));
+    fixture.acknowledge_change(trim.clone(), 4).expect("the trim is valid");
+    assert!(fixture.accepts(Crash::Kill, &trimmed_to(&fixture, 4)));
     let mut before = trimmed_to(&fixture, 4);
     before.topics.get_mut(&0).expect("it is there").partitions[0].start_offset = 2;
-    assert!(!fixture.accepts_snapshot_after(Crash::Kill, &before));
+    assert!(!fixture.accepts(Crash::Kill, &before));
     fixture.store_offset(Some(5), Ack::Durable);
     fixture.request(trim.clone());
     let mut other = fixture.clone();
-    assert!(
-        fixture
-            .model
-            .record_event(&Event::AdminChangeAcked {
-                change: trim.clone(),
-                start_offset_after_trim: 6
-            })
-            .is_ok()
-    );
-    assert!(
-        other
-            .model
-            .record_event(&Event::AdminChangeAcked { change: trim, start_offset_after_trim: 8 })
-            .is_err()
-    );
+    assert!(fixture.acknowledge_change(trim.clone(), 6).is_ok());
+    assert!(other.acknowledge_change(trim, 8).is_err());
 }
 
 #[test]
@@ -360,15 +327,9 @@ fn an_accepted_snapshot_becomes_durable_and_can_be_imported_into_another_model()
     assert!(
         fixture.model.snapshot() == found && fixture.model.clone().check_snapshot(&found).is_ok()
     );
-    assert!(
-        !fixture
-            .accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1)))
-    );
+    assert!(!fixture.accepts_changed(Crash::PowerCut, drop_last_batches(1)));
     let mut other = Fixture::default();
     other.model.import_snapshot_unchecked(&found);
-    assert!(other.accepts_snapshot_after(Crash::PowerCut, &found));
-    assert!(
-        !other
-            .accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1)))
-    );
+    assert!(other.accepts(Crash::PowerCut, &found));
+    assert!(!other.accepts(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1))));
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::WriteLossPattern::*;
 use super::*;
 use crate::power::trace::TraceEntry;
 
@@ -9,20 +10,25 @@ const BLOCK_BYTES: usize = 4096;
 /// Blocks filled with this byte are not torn into sectors.
 const UNTEARABLE_BLOCK_FILL_BYTE: u8 = 0xee;
 
-/// Builds a short device trace.
+/// Builds a short device trace, and cuts the power in it.
 #[derive(Default)]
-struct TraceBuilder(DeviceTrace);
+struct TraceBuilder {
+    events: DeviceTrace,
+    /// `None` cuts the power at the trace's end.
+    cut_position: Option<usize>,
+    ignored_flushes: usize,
+}
 
 impl TraceBuilder {
     /// Submits a write of `blocks` blocks filled with the byte `fill_byte`, starting at block
     /// `block`.
     fn submit_write(&mut self, block: u64, blocks: usize, fill_byte: u8) -> usize {
         let bytes = Bytes::from(vec![fill_byte; blocks * BLOCK_BYTES]);
-        self.0.push(TraceEntry::Write { device_position: block * BLOCK_BYTES as u64, bytes })
+        self.events.push(TraceEntry::Write { device_position: block * BLOCK_BYTES as u64, bytes })
     }
 
     fn complete_write(&mut self, write: usize) {
-        self.0.push(TraceEntry::WriteCompleted { write_entry_index: write });
+        self.events.push(TraceEntry::WriteCompleted { write_entry_index: write });
     }
 
     fn submit_and_complete_write(&mut self, block: u64, blocks: usize, fill_byte: u8) {
@@ -31,25 +37,24 @@ impl TraceBuilder {
     }
 
     fn flush(&mut self) {
-        self.0.push(TraceEntry::Flush);
+        self.events.push(TraceEntry::Flush);
     }
 
     fn end_position(&self) -> usize {
-        self.0.entries().len()
+        self.events.entries().len()
     }
 
-    /// Returns the first byte of each sector in the first `blocks` blocks, after a cut at
-    /// `position`.
+    /// Returns the first byte of each sector in the first `blocks` blocks, after the cut.
     fn sector_fill_bytes_after_cut(
         &self,
-        position: usize,
         pattern: WriteLossPattern,
         seed: u64,
         blocks: usize,
     ) -> Vec<u8> {
-        let cut = PowerCut { trace_position: position, pattern, seed, ignored_flushes: 0 };
+        let trace_position = self.cut_position.unwrap_or(self.end_position());
+        let cut = PowerCut { trace_position, pattern, seed, ignored_flushes: self.ignored_flushes };
         let image =
-            cut.build_image(&DiskImage::new(64 * BLOCK_BYTES as u64), &self.0, |_, bytes| {
+            cut.build_image(&DiskImage::new(64 * BLOCK_BYTES as u64), &self.events, |_, bytes| {
                 bytes[0] != UNTEARABLE_BLOCK_FILL_BYTE
             });
         let mut bytes = vec![0; blocks * BLOCK_BYTES];
@@ -61,25 +66,19 @@ impl TraceBuilder {
     /// Returns the first byte of each block after the cut, and asserts that no block is torn.
     fn block_fill_bytes_after_cut(
         &self,
-        position: usize,
         pattern: WriteLossPattern,
         seed: u64,
         blocks: usize,
     ) -> Vec<u8> {
-        let sectors = self.sector_fill_bytes_after_cut(position, pattern, seed, blocks);
+        let sectors = self.sector_fill_bytes_after_cut(pattern, seed, blocks);
         assert!(sectors.chunks(8).all(|block| block.iter().all(|sector| *sector == block[0])));
         sectors.chunks(8).map(|block| block[0]).collect()
     }
 
-    /// Returns the distinct states of the first `blocks` blocks after many cuts at the trace's end.
-    fn possible_block_states_after_cut(
-        &self,
-        pattern: WriteLossPattern,
-        blocks: usize,
-    ) -> Vec<Vec<u8>> {
-        let mut all: Vec<_> = (0..400)
-            .map(|seed| self.block_fill_bytes_after_cut(self.end_position(), pattern, seed, blocks))
-            .collect();
+    /// Returns the distinct states of the first `blocks` blocks after many cuts.
+    fn possible_blocks(&self, pattern: WriteLossPattern, blocks: usize) -> Vec<Vec<u8>> {
+        let mut all: Vec<_> =
+            (0..400).map(|seed| self.block_fill_bytes_after_cut(pattern, seed, blocks)).collect();
         all.sort();
         all.dedup();
         all
@@ -96,14 +95,15 @@ fn flushed_writes_survive_every_loss_pattern() {
     for (pattern, name) in LOSS_PATTERNS {
         for seed in 0..50 {
             assert_eq!(
-                trace.sector_fill_bytes_after_cut(trace.end_position(), pattern, seed, 2)[..16],
+                trace.sector_fill_bytes_after_cut(pattern, seed, 2)[..16],
                 [1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 2, 2, 2, 2, 2, 2],
                 "{name}"
             );
         }
     }
     // If the power is cut before the flush, the earlier writes can still be lost.
-    assert_eq!(trace.block_fill_bytes_after_cut(4, WriteLossPattern::KeepNone, 0, 2), [0, 0]);
+    trace.cut_position = Some(4);
+    assert_eq!(trace.block_fill_bytes_after_cut(KeepNone, 0, 2), [0, 0]);
 }
 
 #[test]
@@ -113,15 +113,9 @@ fn a_flush_covers_only_writes_that_completed_before_it() {
     trace.submit_and_complete_write(1, 1, 2);
     trace.flush();
     trace.complete_write(late);
-    assert_eq!(
-        trace.block_fill_bytes_after_cut(trace.end_position(), WriteLossPattern::KeepNone, 0, 2),
-        [0, 2]
-    );
+    assert_eq!(trace.block_fill_bytes_after_cut(KeepNone, 0, 2), [0, 2]);
     trace.flush();
-    assert_eq!(
-        trace.block_fill_bytes_after_cut(trace.end_position(), WriteLossPattern::KeepNone, 0, 2),
-        [1, 2]
-    );
+    assert_eq!(trace.block_fill_bytes_after_cut(KeepNone, 0, 2), [1, 2]);
 }
 
 #[test]
@@ -132,28 +126,21 @@ fn each_loss_pattern_keeps_the_expected_unflushed_writes() {
     for block in 0..3 {
         trace.submit_and_complete_write(block, 1, block as u8 + 1);
     }
+    assert_eq!(trace.possible_blocks(KeepNone, 4), [[0, 0, 0, 9]]);
+    assert_eq!(trace.possible_blocks(KeepAll, 4), [[1, 2, 3, 9]]);
     assert_eq!(
-        trace.possible_block_states_after_cut(WriteLossPattern::KeepNone, 4),
-        [[0, 0, 0, 9]]
-    );
-    assert_eq!(trace.possible_block_states_after_cut(WriteLossPattern::KeepAll, 4), [[1, 2, 3, 9]]);
-    assert_eq!(
-        trace.possible_block_states_after_cut(WriteLossPattern::KeepPrefix, 4),
+        trace.possible_blocks(KeepPrefix, 4),
         [[0, 0, 0, 9], [1, 0, 0, 9], [1, 2, 0, 9], [1, 2, 3, 9]]
     );
     assert_eq!(
-        trace.possible_block_states_after_cut(WriteLossPattern::KeepAllButOne, 4),
+        trace.possible_blocks(KeepAllButOne, 4),
         [[0, 2, 3, 9], [1, 0, 3, 9], [1, 2, 0, 9], [1, 2, 3, 9]]
     );
     assert_eq!(
-        trace.possible_block_states_after_cut(WriteLossPattern::KeepOne, 4),
+        trace.possible_blocks(KeepOne, 4),
         [[0, 0, 0, 9], [0, 0, 3, 9], [0, 2, 0, 9], [1, 0, 0, 9]]
     );
-    assert_eq!(
-        trace.possible_block_states_after_cut(WriteLossPattern::KeepRandomSubset, 4).len(),
-        8,
-        "every subset"
-    );
+    assert_eq!(trace.possible_blocks(KeepRandomSubset, 4).len(), 8, "every subset");
 }
 
 #[test]
@@ -161,20 +148,10 @@ fn writes_are_torn_at_aligned_boundaries() {
     let mut trace = TraceBuilder::default();
     trace.submit_and_complete_write(0, 2, 1);
     let torn: Vec<_> = (0..200)
-        .map(|seed| {
-            trace.sector_fill_bytes_after_cut(
-                trace.end_position(),
-                WriteLossPattern::TearInto512ByteSectors,
-                seed,
-                2,
-            )
-        })
+        .map(|seed| trace.sector_fill_bytes_after_cut(TearInto512ByteSectors, seed, 2))
         .collect();
     assert!(torn.iter().any(|sectors| sectors[..8].contains(&0) && sectors[..8].contains(&1)));
-    assert_eq!(
-        trace.possible_block_states_after_cut(WriteLossPattern::TearInto4096ByteBlocks, 2),
-        [[0, 0], [0, 1], [1, 0], [1, 1]]
-    );
+    assert_eq!(trace.possible_blocks(TearInto4096ByteBlocks, 2), [[0, 0], [0, 1], [1, 0], [1, 1]]);
 
     let mut trace = TraceBuilder::default();
     trace.submit_and_complete_write(0, 2, UNTEARABLE_BLOCK_FILL_BYTE);
@@ -185,7 +162,7 @@ fn writes_are_torn_at_aligned_boundaries() {
         [UNTEARABLE_BLOCK_FILL_BYTE, UNTEARABLE_BLOCK_FILL_BYTE],
     ];
     assert_eq!(
-        trace.possible_block_states_after_cut(WriteLossPattern::TearInto512ByteSectors, 2),
+        trace.possible_blocks(TearInto512ByteSectors, 2),
         halves,
         "atomic blocks are not torn into sectors"
     );
@@ -193,17 +170,10 @@ fn writes_are_torn_at_aligned_boundaries() {
     // An unaligned write's first piece ends at the block boundary.
     let mut trace = TraceBuilder::default();
     let bytes = Bytes::from(vec![1; BLOCK_BYTES]);
-    let write = trace.0.push(TraceEntry::Write { device_position: 512, bytes });
+    let write = trace.events.push(TraceEntry::Write { device_position: 512, bytes });
     trace.complete_write(write);
     let torn: Vec<_> = (0..200)
-        .map(|seed| {
-            trace.sector_fill_bytes_after_cut(
-                trace.end_position(),
-                WriteLossPattern::TearInto4096ByteBlocks,
-                seed,
-                2,
-            )
-        })
+        .map(|seed| trace.sector_fill_bytes_after_cut(TearInto4096ByteBlocks, seed, 2))
         .collect();
     let halves = [[0; 16], [0, 1, 1, 1, 1, 1, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0]];
     assert!(halves.iter().all(|half| torn.iter().any(|sectors| sectors[..] == half[..])));
@@ -216,26 +186,15 @@ fn only_concurrent_writes_are_reordered() {
     let second = trace.submit_write(0, 1, 2);
     trace.complete_write(first);
     trace.complete_write(second);
-    assert_eq!(
-        trace.possible_block_states_after_cut(WriteLossPattern::KeepRandomSubset, 1),
-        [[0], [1], [2]]
-    );
+    assert_eq!(trace.possible_blocks(KeepRandomSubset, 1), [[0], [1], [2]]);
     let mut both_kept = TraceBuilder::default();
     both_kept.submit_and_complete_write(0, 1, 1);
     both_kept.submit_and_complete_write(0, 1, 2);
     both_kept.flush();
-    assert_eq!(
-        both_kept.possible_block_states_after_cut(WriteLossPattern::Reordered, 1),
-        [[2]],
-        "one after the other"
-    );
+    assert_eq!(both_kept.possible_blocks(Reordered, 1), [[2]], "one after the other");
     trace.flush();
-    assert_eq!(
-        trace.possible_block_states_after_cut(WriteLossPattern::Reordered, 1),
-        [[1], [2]],
-        "concurrent"
-    );
-    assert_eq!(trace.possible_block_states_after_cut(WriteLossPattern::KeepNone, 1), [[2]]);
+    assert_eq!(trace.possible_blocks(Reordered, 1), [[1], [2]], "concurrent");
+    assert_eq!(trace.possible_blocks(KeepNone, 1), [[2]]);
 }
 
 #[test]
@@ -245,21 +204,9 @@ fn ignored_flushes_leave_their_writes_unflushed() {
     trace.flush();
     trace.submit_and_complete_write(1, 1, 2);
     trace.flush();
-    let left = |ignored_flushes| {
-        let cut = PowerCut {
-            trace_position: trace.end_position(),
-            pattern: WriteLossPattern::KeepNone,
-            seed: 0,
-            ignored_flushes,
-        };
-        let mut bytes = vec![0; 2 * BLOCK_BYTES];
-        cut.build_image(&DiskImage::new(64 * BLOCK_BYTES as u64), &trace.0, |_, _| true)
-            .read(0, &mut bytes);
-        (
-            bytes[0],
-            bytes[BLOCK_BYTES],
-            trace.0.count_unflushed_before(trace.end_position(), ignored_flushes),
-        )
-    };
-    assert_eq!([left(0), left(1), left(2)], [(1, 2, 0), (1, 0, 1), (0, 0, 2)]);
+    for (ignored, blocks) in [(0, [1, 2]), (1, [1, 0]), (2, [0, 0])] {
+        trace.ignored_flushes = ignored;
+        assert_eq!(trace.block_fill_bytes_after_cut(KeepNone, 0, 2), blocks);
+        assert_eq!(trace.events.count_unflushed_before(trace.end_position(), ignored), ignored);
+    }
 }
