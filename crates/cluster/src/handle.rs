@@ -196,24 +196,6 @@ impl Cluster {
         task.await.unwrap_or(Err(WriteError::Unknown))
     }
 
-    /// Deletes the segments below `start` on every node, after this node's engine has already
-    /// deleted them. If the call fails, only this node lacks them, so prefer
-    /// [`Cluster::delete_segments`].
-    ///
-    /// # Errors
-    /// See [`WriteError`].
-    pub async fn trimmed(
-        &self,
-        partition: PartitionId,
-        incarnation: u64,
-        start: u64,
-    ) -> Result<(), WriteError> {
-        self.0
-            .propose(Command::Trim(PartitionIncarnation::new(partition, incarnation), start))
-            .await
-            .map(drop)
-    }
-
     /// Makes the peers record the messages among `offsets` that this node has [accepted as
     /// lost](corelog::repair::accept_loss). On success a majority has stored the decision, so every
     /// later leader finds it.

@@ -140,12 +140,11 @@ struct PeerState {
 
 impl Peers {
     pub(crate) fn new(credentials: Credentials, timing: ElectionTimeout) -> Peers {
-        let (local_identity, nodes) = Default::default();
         Peers {
             credentials,
             election_timeout: timing,
-            own_cluster_and_node_id: local_identity,
-            nodes,
+            own_cluster_and_node_id: Mutex::default(),
+            nodes: Mutex::default(),
             read_permits: Semaphore::new(CONCURRENT_READS_MAX),
         }
     }
