@@ -212,6 +212,9 @@ pub(crate) fn message_offset(header: &BatchHeader, frame: &Frame<'_>) -> u64 {
     header.base_offset.saturating_add(u64::from(frame.offset_delta()))
 }
 
+/// The origin timestamp of a message whose producer has set none, which is the library's default.
+pub(crate) const NO_ORIGIN_TIMESTAMP: u64 = 0;
+
 /// Returns a message's producer timestamp in microseconds. The addition saturates.
 pub(crate) fn origin_timestamp(header: &BatchHeader, frame: &Frame<'_>) -> u64 {
     header.origin_timestamp.saturating_add(u64::from(frame.timestamp_delta()))

@@ -175,10 +175,9 @@ pub(crate) fn write_batch_row(
         header.partition_id,
     )?;
     if !style.omits_detail_columns {
+        write_origin_time(out, header.origin_timestamp, style)?;
         let sum = format_args!("{:#018x}", header.batch_checksum);
-        let origin = UtcTimestamp(header.origin_timestamp);
-        let sum = style.paint(Colour::Checksum, sum);
-        write!(out, " {} {origin} {} {sum}", name("origin"), name("sum"))?;
+        write!(out, " {} {}", name("sum"), style.paint(Colour::Checksum, sum))?;
     }
     row_format.write_topic(out, style)?;
     out.write_all(b"\n")
@@ -226,8 +225,8 @@ pub(crate) fn write_message_row(
         style.paint(Colour::ServerAssigned, UtcTimestamp(header.base_timestamp)),
     )?;
     if !style.omits_detail_columns {
-        let origin = UtcTimestamp(render::origin_timestamp(header, frame));
-        write!(out, " {} {origin} {} {}", name("origin"), name("id"), frame.id())?;
+        write_origin_time(out, render::origin_timestamp(header, frame), style)?;
+        write!(out, " {} {}", name("id"), frame.id())?;
     }
     row_format.write_topic(out, style)?;
     if row_format.show_partition {
@@ -244,6 +243,13 @@ pub(crate) fn write_message_row(
     }
     write_text_payload(out, payload, row_format.payload_encoding, style)?;
     out.write_all(b"\n").map(|()| PayloadUtf8Status::NoWarningNeeded)
+}
+
+fn write_origin_time(out: DynWriter<'_>, origin: u64, style: Style) -> io::Result<()> {
+    if origin == render::NO_ORIGIN_TIMESTAMP {
+        return Ok(());
+    }
+    write!(out, " {} {}", style.paint(Colour::FieldName, "origin"), UtcTimestamp(origin))
 }
 
 fn write_text_payload(

@@ -101,3 +101,14 @@ fn the_svg_chart_is_written_and_never_overwrites_a_file() {
     assert_eq!(std::fs::read(&log).expect("read"), before);
     assert_eq!(std::fs::read_to_string(&svg).expect("read"), drawing);
 }
+
+#[test]
+fn messages_without_an_origin_time_show_none_and_have_no_delay() {
+    let (scratch, _engine) = crate::names::populated_engine(false);
+    for command in [&["show"][..], &["show", "--messages"], &["stats"]] {
+        let out = dump(with_path(command, scratch.path())).expect_exit(0).out;
+        assert!(!["origin", "1970-", "delay"].iter().any(|it| out.contains(it)), "{out}");
+    }
+    let stats = dump(with_path(&["stats", "--json"], scratch.path())).json();
+    assert!(stats["histograms"][4]["count"] == 0 && stats["from_the_future"] == 0, "{stats}");
+}

@@ -24,7 +24,7 @@ fn terminal_rows_are_shortened_and_piped_rows_keep_every_field() {
         let brief = on_terminal(command);
         let piped = crate::names::run_dump_on(&scratch, command).out;
         assert_eq!(brief.lines().filter(|line| line.len() <= 120).count(), 8, "{brief}");
-        assert_eq!(piped.matches(" origin ").count(), 8);
+        assert_eq!(piped.matches(if command == "show" { " sum " } else { " id " }).count(), 8);
         assert_eq!(on_terminal(&format!("{command} --wide")), piped);
     }
 }

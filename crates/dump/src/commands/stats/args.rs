@@ -10,7 +10,8 @@ use crate::commands::topic_args::TopicArgs;
 /// Chart batch and message sizes, time between batches, producer-to-server delay and throughput.
 ///
 /// A message's delay is its server timestamp minus its origin timestamp. Negative delays, caused by
-/// clock skew, are counted separately. Percentiles are accurate to within 12.5%.
+/// clock skew, are counted separately. A message without an origin timestamp has no delay.
+/// Percentiles are accurate to within 12.5%.
 ///
 /// Example: corelog-dump stats --time -1h.. --svg ~/hour.svg streams/0/topics/0
 #[derive(Debug, Args)]

@@ -157,7 +157,9 @@ impl Stats {
         self.payload_bytes += payload.len() as u64;
         self.user_header_bytes += frame.user_headers().bytes().len() as u64;
         self.payload_sizes.add(payload.len() as u64);
-        match header.base_timestamp.checked_sub(render::origin_timestamp(header, frame)) {
+        let origin = render::origin_timestamp(header, frame);
+        match header.base_timestamp.checked_sub(origin) {
+            _ if origin == render::NO_ORIGIN_TIMESTAMP => {}
             Some(delay) => self.producer_to_server_delays_us.add(delay),
             None => self.negative_producer_to_server_delay_count += 1,
         }
