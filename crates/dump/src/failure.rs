@@ -47,9 +47,9 @@ pub(crate) enum Failure {
     /// An object store cannot be set up or read.
     #[error("{}", EscapedPath(Path::new(.0)))]
     ObjectStore(String),
-    /// `man` was given a name that is no command.
+    /// Any other failure, such as an invalid argument. Holds the whole message.
     #[error("{0}")]
-    UnknownCommand(String),
+    Other(String),
     /// Standard input cannot be read.
     #[error("cannot read standard input: {0}")]
     Stdin(#[source] io::Error),
@@ -70,32 +70,6 @@ impl Failure {
         Failure::UnusablePath { path: path.to_path_buf(), why: why.into() }
     }
 
-    /// Copies the failure. `Clone` cannot be derived, because `io::Error` does not implement it.
-    pub(crate) fn duplicate(&self) -> Failure {
-        let copy_error = |error: &io::Error| match error.raw_os_error() {
-            Some(code) => io::Error::from_raw_os_error(code),
-            None => io::Error::new(error.kind(), error.to_string()),
-        };
-        match self {
-            Failure::Io { path, operation, source } => {
-                Failure::Io { path: path.clone(), operation, source: copy_error(source) }
-            }
-            Failure::UnusablePath { path, why } => {
-                Failure::UnusablePath { path: path.clone(), why: why.clone() }
-            }
-            Failure::FileShrank { path, old_len, new_len } => {
-                Failure::FileShrank { path: path.clone(), old_len: *old_len, new_len: *new_len }
-            }
-            Failure::PipeCommand { command, why } => {
-                Failure::PipeCommand { command: command.clone(), why: why.clone() }
-            }
-            Failure::ObjectStore(why) => Failure::ObjectStore(why.clone()),
-            Failure::UnknownCommand(why) => Failure::UnknownCommand(why.clone()),
-            Failure::Stdin(source) => Failure::Stdin(copy_error(source)),
-            Failure::Stdout(source) => Failure::Stdout(copy_error(source)),
-        }
-    }
-
     /// Returns the file or directory that the failure concerns, if any.
     pub(crate) fn path(&self) -> Option<&Path> {
         match self {
@@ -104,7 +78,7 @@ impl Failure {
             | Failure::FileShrank { path, .. } => Some(path),
             Failure::PipeCommand { .. }
             | Failure::ObjectStore(_)
-            | Failure::UnknownCommand(_)
+            | Failure::Other(_)
             | Failure::Stdin(_)
             | Failure::Stdout(_) => None,
         }

@@ -45,6 +45,5 @@ pub fn main() -> ExitCode {
         Err(failure) => return session::report_fatal_failure(&failure),
     };
     warnings.iter().for_each(|warning| session::print_to_stderr(warning));
-    let job = commands::job::ResolvedCommand::from_args(args);
-    session::Session::new(job.file_access, job.style).run(|session| job.run(session))
+    args.run()
 }

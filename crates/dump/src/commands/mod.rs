@@ -1,8 +1,8 @@
 //! The commands, one folder each, with their flags in `args.rs`.
 //!
-//! `args` defines the top-level command line and `select_args` the shared selection flags. `job`
-//! and `maintenance` resolve parsed arguments and dispatch them. The `index` commands are in
-//! `repair`. `option_rules` records what each option applies to.
+//! `args` defines the top-level command line and runs the command, and `select_args` and
+//! `topic_args` define the shared selection flags. The `index` commands are in `repair`.
+//! `option_rules` records what each option applies to.
 
 pub(crate) mod args;
 pub(crate) mod bucket;
@@ -11,10 +11,8 @@ pub(crate) mod diff;
 pub(crate) mod extract;
 pub(crate) mod follow;
 pub(crate) mod hex;
-pub(crate) mod job;
 pub(crate) mod journal;
 pub(crate) mod ls;
-pub(crate) mod maintenance;
 pub(crate) mod offsets;
 pub(crate) mod option_rules;
 pub(crate) mod program_info;

@@ -116,7 +116,7 @@ const ARGUMENT_RULES: &[ArgumentRule] = &[
     (COMMANDS_WITH_MESSAGE_FILTERS, "id,key,grep,not-grep", AlwaysApplies),
     (
         COMMANDS_WITH_MESSAGE_FILTERS,
-        "ignore-case",
+        "ignore-case,fixed-strings",
         IgnoredIf(
             |it| !it.has_any_option("grep,not-grep"),
             "applies only to --grep and --not-grep; add one",

@@ -1,14 +1,16 @@
 //! The flags that select batches and messages. Several commands share them.
 
 use std::ops::Range;
+use std::time::UNIX_EPOCH;
 
 use clap::Args;
-use clap::error::ErrorKind;
 use regex::bytes::{Regex, RegexBuilder};
 
+use crate::failure::Failure;
 use crate::scan::offset_parsing;
 use crate::scan::select::{Selection, UserHeaderFilter};
 use crate::scan::time_range::{self, TimeRange};
+use crate::session::Session;
 
 /// The flags that select which batches and messages a command processes.
 #[derive(Debug, Args)]
@@ -29,13 +31,16 @@ pub(crate) struct SelectArgs {
     key: Vec<UserHeaderFilter>,
     /// Select messages whose payload matches this regular expression.
     #[arg(long, value_name = "REGEX")]
-    grep: Option<Regex>,
+    grep: Option<String>,
     /// Select messages whose payload does not match this regular expression.
     #[arg(long, value_name = "REGEX")]
-    not_grep: Option<Regex>,
+    not_grep: Option<String>,
     /// Ignore case in --grep and --not-grep.
     #[arg(short, long)]
     ignore_case: bool,
+    /// Take --grep and --not-grep as plain text instead of regular expressions.
+    #[arg(short = 'F', long)]
+    fixed_strings: bool,
 }
 
 /// Parses a message id into the two values that it may denote. Clients store a UUID either as a
@@ -55,7 +60,7 @@ fn parse_message_id_in_both_byte_orders(text: &str) -> Result<[u128; 2], String>
 
 impl SelectArgs {
     /// Returns warnings about flags that probably do not select what the user meant.
-    pub(crate) fn warnings(&self, now: u64) -> Vec<String> {
+    fn warnings(&self, now: u64) -> Vec<String> {
         let warnings = self.time.iter().flat_map(|time| time.warnings(now));
         let empty =
             self.offset.iter().filter(|range| range.is_empty()).map(|Range { end, .. }| {
@@ -67,25 +72,33 @@ impl SelectArgs {
         warnings.map(|why| format!("warning: --time: {why}")).chain(empty).collect()
     }
 
-    /// Converts the flags to a selection. `now` is the current time in microseconds.
-    pub(crate) fn resolve(self, now: u64) -> Selection {
-        let with_case = |regex: Regex| {
-            let built =
-                RegexBuilder::new(regex.as_str()).case_insensitive(self.ignore_case).build();
-            // Case folding can take a valid expression over the size limit.
-            built.unwrap_or_else(|why| {
-                clap::Error::raw(ErrorKind::InvalidValue, format!("--ignore-case: {why}\n")).exit()
-            })
+    /// Converts the flags to a selection, and prints their warnings.
+    pub(crate) fn resolve(&self, session: &mut Session) -> Result<Selection, Failure> {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
+        self.warnings(now).iter().try_for_each(|it| session.print_diagnostic(it))?;
+        let compile = |flag, text: &Option<String>| {
+            text.as_ref().map(|it| self.compile(flag, it)).transpose()
         };
-        Selection {
+        Ok(Selection {
             has_explicit_offset_range: self.offset.is_some(),
-            offsets: self.offset.unwrap_or(0..u64::MAX),
-            timestamps: self.time.map_or(0..u64::MAX, |time| time.resolve_to_unix_micros(now)),
-            message_ids: self.id.into_iter().flatten().collect(),
-            user_header_filters: self.key,
-            payload_must_match: self.grep.map(with_case),
-            payload_must_not_match: self.not_grep.map(with_case),
+            offsets: self.offset.clone().unwrap_or(0..u64::MAX),
+            timestamps: self.time.as_ref().map_or(0..u64::MAX, |it| it.resolve_to_unix_micros(now)),
+            message_ids: self.id.concat(),
+            user_header_filters: self.key.clone(),
+            payload_must_match: compile("--grep", &self.grep)?,
+            payload_must_not_match: compile("--not-grep", &self.not_grep)?,
             ..Selection::everything()
-        }
+        })
+    }
+
+    fn compile(&self, flag: &str, text: &str) -> Result<Regex, Failure> {
+        let pattern = if self.fixed_strings { &regex::escape(text) } else { text };
+        RegexBuilder::new(pattern).case_insensitive(self.ignore_case).build().map_err(|why| {
+            let advice = match why {
+                regex::Error::Syntax(_) => "\nto search for plain text, add --fixed-strings",
+                _ => "",
+            };
+            Failure::Other(format!("{flag}: {why}{advice}"))
+        })
     }
 }

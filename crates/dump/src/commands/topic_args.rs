@@ -9,10 +9,12 @@ use corelog_format::names::{CATALOG_FILE, QUARANTINE_DIR, STREAMS_DIR};
 use corelog_format::{ACCEPT_LOSS, JOURNAL_DIR, journal_file_name};
 
 use crate::failure::{EscapedPath, Failure};
+use crate::output::progress;
 use crate::output::topic_names::TopicNames;
 use crate::scan::catalog::partition_directory;
 use crate::scan::metadata_files::{self, IncompleteBackup};
 use crate::scan::topics::{Topics, partition_key, topic_key};
+use crate::session::Session;
 use crate::source::discover::{self, AcceptedInputs, Discovery, Partition};
 
 /// Flags that select partitions.
@@ -34,6 +36,18 @@ pub(crate) struct TopicArgs {
 type CatalogsByDataDir = BTreeMap<PathBuf, Result<Topics, String>>;
 
 impl TopicArgs {
+    /// Returns the selected partitions under `paths`, from files of any kind, and reports the
+    /// problems of the search.
+    pub(crate) fn find_partitions(
+        &self,
+        session: &mut Session,
+        paths: &[PathBuf],
+    ) -> Result<Vec<Partition>, Failure> {
+        report_discovery_problems(
+            session,
+            self.discover_partitions(paths, AcceptedInputs::SegmentsFromAnySource),
+        )
+    }
     /// Finds the selected partitions under `paths`, with their names if the catalog is readable.
     pub(crate) fn discover_partitions(
         &self,
@@ -251,6 +265,27 @@ impl TopicArgs {
             stream.unwrap_or_default()
         )
     }
+}
+
+/// Reports the ignored entries, missing files and failures in `found`, and returns its partitions.
+/// Their files become part of the total on the progress line.
+pub(crate) fn report_discovery_problems(
+    session: &mut Session,
+    found: Discovery,
+) -> Result<Vec<Partition>, Failure> {
+    for line in found.ignored_entry_messages {
+        session.print_diagnostic(line)?;
+    }
+    for line in found.missing_data_messages {
+        session.record_damage();
+        session.print_diagnostic(line)?;
+    }
+    for failure in found.failures {
+        session.report_failure(failure)?;
+    }
+    let segments = found.partitions.iter().flat_map(|partition| &partition.segments);
+    progress::expect_files(segments.map(|segment| &*segment.path));
+    Ok(found.partitions)
 }
 
 /// A topic's key in the catalog, and its names.

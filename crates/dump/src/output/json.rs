@@ -40,33 +40,77 @@ impl serde_json::ser::Formatter for TerminalSafeFormatter {
     }
 }
 
-/// A document with one list, `{"schema":1,"name":[..]}`, written item by item.
-#[derive(Debug)]
+/// A document with lists, `{"schema":1,"name":[..]}`, written item by item. The default stands for
+/// output that is not a JSON document, and adds nothing to the items.
+#[derive(Debug, Default)]
 pub(crate) struct ListWriter {
-    separator: &'static str,
+    separator: Option<&'static str>,
 }
 
 impl ListWriter {
-    /// Opens the document.
-    pub(crate) fn begin(out: DynWriter<'_>, name: &str) -> io::Result<ListWriter> {
-        write!(out, "{{\"schema\":1,\"{name}\":[")?;
-        Ok(ListWriter { separator: "\n" })
+    /// Opens the document and its list `name`, if `is_json`.
+    pub(crate) fn begin(out: DynWriter<'_>, is_json: bool, name: &str) -> io::Result<ListWriter> {
+        if is_json {
+            write!(out, "{{\"schema\":1,\"{name}\":[")?;
+        }
+        Ok(ListWriter { separator: is_json.then_some("\n") })
     }
 
     /// Writes the separator that precedes an item.
     pub(crate) fn write_item_separator(&mut self, out: DynWriter<'_>) -> io::Result<()> {
-        out.write_all(std::mem::replace(&mut self.separator, ",\n").as_bytes())
+        let Some(separator) = &mut self.separator else { return Ok(()) };
+        out.write_all(std::mem::replace(separator, ",\n").as_bytes())
     }
 
-    /// Closes this list, and opens another one in the same document.
-    pub(crate) fn begin_next_list(&mut self, out: DynWriter<'_>, name: &str) -> io::Result<()> {
-        self.separator = "\n";
-        write!(out, "\n],\"{name}\":[")
+    /// Writes an item of an open document.
+    pub(crate) fn write_item(
+        &mut self,
+        out: &mut impl Write,
+        item: &impl Serialize,
+    ) -> io::Result<()> {
+        self.write_item_separator(out)?;
+        write(out, item)
     }
 
-    /// Closes the document.
+    /// Writes `report` as an item or, if there is no document, as text.
+    pub(crate) fn write_report(
+        &mut self,
+        out: &mut impl Write,
+        report: &(impl Serialize + Display),
+    ) -> io::Result<()> {
+        if self.separator.is_some() {
+            self.write_item(out, report)
+        } else {
+            write!(out, "{report}")
+        }
+    }
+
+    /// Closes the current list of an open document, and writes the list `name`.
+    pub(crate) fn write_next_list(
+        &mut self,
+        out: &mut impl Write,
+        name: &str,
+        items: impl IntoIterator<Item: Serialize>,
+    ) -> io::Result<()> {
+        self.separator = Some("\n");
+        write!(out, "\n],\"{name}\":[")?;
+        items.into_iter().try_for_each(|item| self.write_item(out, &item))
+    }
+
+    /// Closes the document, if there is one.
     pub(crate) fn end(self, out: DynWriter<'_>) -> io::Result<()> {
-        writeln!(out, "\n]}}")
+        self.separator.map_or(Ok(()), |_| writeln!(out, "\n]}}"))
+    }
+
+    /// Closes an open document with the member `summary`.
+    pub(crate) fn end_with_summary(
+        self,
+        out: DynWriter<'_>,
+        summary: &impl Serialize,
+    ) -> io::Result<()> {
+        write!(out, "\n],\"summary\":")?;
+        write(out, summary)?;
+        writeln!(out, "}}")
     }
 }
 

@@ -3,7 +3,6 @@
 
 use std::borrow::Cow;
 use std::io::{self, Write};
-use std::path::Path;
 
 use clap::ValueEnum;
 use corelog_format::{BatchHeader, Frame};
@@ -16,14 +15,13 @@ use crate::output::render::{self, BatchHeaderJson, UserHeadersDisplay};
 use crate::output::style::{Colour, Style};
 use crate::output::time::UtcTimestamp;
 use crate::output::topic_names::TopicNames;
+use crate::scan::visit::BatchLocation;
 
 const JSON_SCHEMA_VERSION: u64 = 1;
 
 /// The format and the context of an output line.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RowFormat<'a> {
-    /// Whether to print one line per message instead of one per batch.
-    pub(crate) one_row_per_message: bool,
     /// Whether a message's text line includes its partition id.
     pub(crate) show_partition: bool,
     /// Whether to print JSON objects instead of text.
@@ -34,10 +32,6 @@ pub(crate) struct RowFormat<'a> {
     pub(crate) payload_encoding: PayloadEncoding,
     /// A pattern whose first match in the payload is shown in a message's text line.
     pub(crate) excerpt_pattern: Option<&'a Regex>,
-    /// For a batch in a journal, the incarnation of its partition.
-    pub(crate) journal_record_incarnation: Option<u64>,
-    /// The batch's stream and topic, if they are known.
-    pub(crate) names: Option<&'a TopicNames>,
 }
 
 /// Marks a row as coming from a journal.
@@ -46,29 +40,31 @@ struct JournalRecordInfoJson {
     incarnation: u64,
 }
 
+impl JournalRecordInfoJson {
+    fn of(at: BatchLocation<'_>) -> Option<JournalRecordInfoJson> {
+        at.journal_record_incarnation.map(|incarnation| JournalRecordInfoJson { incarnation })
+    }
+}
+
+/// Prefixes a text line with `journal` if its batch comes from a journal.
+fn write_journal_label(out: DynWriter<'_>, at: BatchLocation<'_>, style: Style) -> io::Result<()> {
+    at.journal_record_incarnation
+        .map_or(Ok(()), |_| write!(out, "{} ", style.paint(Colour::Title, "journal")))
+}
+
+fn write_topic(out: DynWriter<'_>, at: BatchLocation<'_>, style: Style) -> io::Result<()> {
+    let Some(names) = at.names else { return Ok(()) };
+    write!(out, " {} {names}", style.paint(Colour::FieldName, "topic"))
+}
+
 impl RowFormat<'_> {
-    fn journal_record_info(self) -> Option<JournalRecordInfoJson> {
-        self.journal_record_incarnation.map(|incarnation| JournalRecordInfoJson { incarnation })
-    }
-
-    /// Prefixes a text line with `journal` if its batch comes from a journal.
-    fn write_journal_label(self, out: DynWriter<'_>, style: Style) -> io::Result<()> {
-        self.journal_record_incarnation
-            .map_or(Ok(()), |_| write!(out, "{} ", style.paint(Colour::Title, "journal")))
-    }
-
-    fn write_topic(self, out: DynWriter<'_>, style: Style) -> io::Result<()> {
-        let Some(names) = self.names else { return Ok(()) };
-        write!(out, " {} {names}", style.paint(Colour::FieldName, "topic"))
-    }
-
     fn write_json(self, out: &mut impl Write, row: &impl Serialize) -> io::Result<()> {
         if self.is_in_json_array { json::write(out, row) } else { json::write_line(out, row) }
     }
 }
 
 /// How payloads are printed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum PayloadEncoding {
     /// UTF-8, with invalid bytes replaced by U+FFFD and control characters escaped.
     Text,
@@ -77,6 +73,7 @@ pub(crate) enum PayloadEncoding {
     /// RFC 4648, with padding.
     Base64,
     /// Only the payload length.
+    #[default]
     None,
 }
 
@@ -139,29 +136,31 @@ fn encode(payload: &[u8], encoding: PayloadEncoding) -> Option<EncodedPayload<'_
     }
 }
 
-/// Prints the line for the batch at file position `at`.
+/// Prints the line for one batch.
 pub(crate) fn write_batch_row(
     out: &mut impl Write,
-    path: &Path,
-    at: u64,
+    at: BatchLocation<'_>,
     header: &BatchHeader,
     row_format: RowFormat<'_>,
     style: Style,
 ) -> io::Result<()> {
     if row_format.ndjson {
-        let path = path.to_string_lossy();
-        let journal = row_format.journal_record_info();
-        let header = header.into();
-        let names = row_format.names;
-        let row =
-            BatchRow { schema: JSON_SCHEMA_VERSION, path, position: at, journal, names, header };
+        let row = BatchRow {
+            schema: JSON_SCHEMA_VERSION,
+            path: at.path.to_string_lossy(),
+            position: at.position,
+            journal: JournalRecordInfoJson::of(at),
+            names: at.names,
+            header: header.into(),
+        };
         return row_format.write_json(out, &row);
     }
-    row_format.write_journal_label(out, style)?;
+    write_journal_label(out, at, style)?;
     let name = |name| style.paint(Colour::FieldName, name);
     write!(
         out,
-        "@{at} {} {}..{} {} {} {} {} {} {} {} {}",
+        "@{} {} {}..{} {} {} {} {} {} {} {} {}",
+        at.position,
         name("offsets"),
         header.base_offset,
         header.base_offset.saturating_add(u64::from(header.message_count)),
@@ -179,14 +178,14 @@ pub(crate) fn write_batch_row(
         let sum = format_args!("{:#018x}", header.batch_checksum);
         write!(out, " {} {}", name("sum"), style.paint(Colour::Checksum, sum))?;
     }
-    row_format.write_topic(out, style)?;
+    write_topic(out, at, style)?;
     out.write_all(b"\n")
 }
 
-/// Prints the line for one message. `at` is the file position of its batch.
+/// Prints the line for one message. `at` is the location of its batch.
 pub(crate) fn write_message_row(
     out: &mut impl Write,
-    at: u64,
+    at: BatchLocation<'_>,
     header: &BatchHeader,
     frame: &Frame<'_>,
     row_format: RowFormat<'_>,
@@ -198,9 +197,9 @@ pub(crate) fn write_message_row(
         let row = MessageRow {
             schema: JSON_SCHEMA_VERSION,
             partition_id: header.partition_id,
-            batch_position: at,
-            journal: row_format.journal_record_info(),
-            names: row_format.names,
+            batch_position: at.position,
+            journal: JournalRecordInfoJson::of(at),
+            names: at.names,
             base_timestamp: header.base_timestamp,
             message: render::message_json(header, frame),
             payload,
@@ -214,7 +213,7 @@ pub(crate) fn write_message_row(
             PayloadUtf8Status::NoWarningNeeded
         });
     }
-    row_format.write_journal_label(out, style)?;
+    write_journal_label(out, at, style)?;
     let name = |name| style.paint(Colour::FieldName, name);
     write!(
         out,
@@ -228,7 +227,7 @@ pub(crate) fn write_message_row(
         write_origin_time(out, render::origin_timestamp(header, frame), style)?;
         write!(out, " {} {}", name("id"), frame.id())?;
     }
-    row_format.write_topic(out, style)?;
+    write_topic(out, at, style)?;
     if row_format.show_partition {
         write!(out, " {} {}", name("partition"), header.partition_id)?;
     }

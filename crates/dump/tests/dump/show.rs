@@ -181,3 +181,18 @@ fn grep_shows_the_matching_messages_with_an_excerpt_around_the_match() {
     let messages = |flags| show(&format!("--messages --ndjson {flags}")).json_lines();
     assert_eq!(messages("--grep needle"), messages("--offset 1.."));
 }
+
+#[test]
+fn an_invalid_regular_expression_names_the_option_for_plain_text() {
+    let scratch = ScratchDir::new();
+    let mut segment = Segment::new(0, 0, &[]);
+    segment.push_batch(0, &[br#"{"id":7}"#.to_vec(), br#"{"id":8}"#.to_vec(), b"a.c".to_vec()]);
+    segment.write(&scratch, "partitions/0");
+    for (flags, lines) in [(r#"--grep {"id":7"#, 1), (r#"--not-grep {"ID" -i"#, 1)] {
+        let command = format!("show --messages {flags}");
+        assert!(run_dump_on(&scratch, &command).expect_exit(2).err.contains("--fixed-strings"));
+        let output = run_dump_on(&scratch, &format!("{command} --fixed-strings")).expect_exit(0);
+        assert_eq!(output.out.lines().count(), lines, "{flags}");
+    }
+    assert_eq!(run_dump_on(&scratch, "show -F --grep .").expect_exit(0).out.lines().count(), 1);
+}

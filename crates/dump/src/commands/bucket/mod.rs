@@ -15,7 +15,7 @@ use futures_lite::future::block_on;
 
 use self::args::BucketArgs;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::json::{self, ListWriter};
+use crate::output::json::ListWriter;
 use crate::session::Session;
 
 /// The number of partitions that are checked concurrently.
@@ -55,9 +55,8 @@ pub(crate) fn run(session: &mut Session, args: &BucketArgs) -> Result<(), Failur
             return Err(Failure::unusable_path(location, why));
         }
     }
-    let mut list =
-        args.json.then(|| ListWriter::begin(&mut session.out, "partitions")).transpose()?;
-    if list.is_none() {
+    let mut list = ListWriter::begin(&mut session.out, args.json, "partitions")?;
+    if !args.json {
         let RemoteCatalog { generation, partitions, ended, .. } = &catalog;
         let shown = EscapedPath(location);
         let live = partitions.len();
@@ -80,14 +79,8 @@ pub(crate) fn run(session: &mut Session, args: &BucketArgs) -> Result<(), Failur
             if !report.faults.is_empty() {
                 session.record_damage();
             }
-            match &mut list {
-                Some(list) => {
-                    list.write_item_separator(&mut session.out)?;
-                    json::write(&mut session.out, &report)?;
-                }
-                None => write!(session.out, "{report}")?,
-            }
+            list.write_report(&mut session.out, &report)?;
         }
     }
-    Ok(list.map_or(Ok(()), |list| list.end(&mut session.out))?)
+    Ok(list.end(&mut session.out)?)
 }

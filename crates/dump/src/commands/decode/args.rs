@@ -18,6 +18,12 @@ pub(crate) struct DecodeArgs {
     pub(crate) hex: Vec<String>,
 }
 
+impl DecodeArgs {
+    pub(crate) fn reads_stdin(&self) -> bool {
+        self.hex.is_empty() || self.hex == ["-"]
+    }
+}
+
 /// The wire types that `decode` supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "snake_case")]

@@ -13,7 +13,7 @@ use corelog_format::{
 use serde::Serialize;
 use serde_json::json;
 
-use crate::commands::decode::args::WireType;
+use crate::commands::decode::args::{DecodeArgs, WireType};
 use crate::failure::Failure;
 use crate::output::json::{self, DynWriter, LazyJsonArray};
 use crate::output::render::{self, BatchHeaderJson};
@@ -22,21 +22,21 @@ use crate::session::Session;
 /// The maximum length of an input line: the largest batch in hex, plus a little white space.
 const LINE_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX as usize + 64;
 
-/// Decodes one value from the command line. Invalid input prints an error object and gives exit
-/// code 1.
-pub(crate) fn decode_argument(
-    session: &mut Session,
-    wire_type: WireType,
-    hex: String,
-) -> Result<(), Failure> {
-    if !try_decode_and_print_line(&mut session.out, wire_type, hex.as_bytes())? {
+/// Decodes standard input, or the value on the command line. If that value is invalid, the exit
+/// code is 1.
+pub(crate) fn run(session: &mut Session, args: &DecodeArgs) -> Result<(), Failure> {
+    if args.reads_stdin() {
+        return decode_stdin(session, args.wire_type);
+    }
+    if !try_decode_and_print_line(&mut session.out, args.wire_type, args.hex.join(" ").as_bytes())?
+    {
         session.record_damage();
     }
     Ok(())
 }
 
 /// Decodes each line of standard input, and prints and flushes one line for it.
-pub(crate) fn decode_stdin(session: &mut Session, wire_type: WireType) -> Result<(), Failure> {
+fn decode_stdin(session: &mut Session, wire_type: WireType) -> Result<(), Failure> {
     let mut input = io::stdin().lock();
     let mut line = Vec::new();
     loop {

@@ -18,7 +18,6 @@ use serde_json::json;
 use self::args::DiffArgs;
 use self::by_bytes::CommonPrefixLenAndDifference;
 use self::unavailable_offsets::{EvictedRange, flag_unexplained_gaps_as_damage};
-use crate::commands::job::report_discovery_problems;
 use crate::commands::topic_args::TopicArgs;
 use crate::failure::Failure;
 use crate::output::json;
@@ -30,16 +29,12 @@ use crate::scan::select::Selection;
 use crate::scan::visible_start::visible_start;
 use crate::scan::visit::Order;
 use crate::session::Session;
-use crate::source::discover::{AcceptedInputs, Partition};
+use crate::source::discover::Partition;
 
 /// Runs the comparison. A difference makes the exit code 1.
 pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure> {
-    let find = |path| {
-        TopicArgs::default()
-            .discover_partitions(std::slice::from_ref(path), AcceptedInputs::SegmentsFromAnySource)
-    };
-    let a = report_discovery_problems(session, find(&args.a))?;
-    let b = report_discovery_problems(session, find(&args.b))?;
+    let a = TopicArgs::default().find_partitions(session, std::slice::from_ref(&args.a))?;
+    let b = TopicArgs::default().find_partitions(session, std::slice::from_ref(&args.b))?;
     if session.has_failed() && (a.is_empty() || b.is_empty()) {
         return Ok(());
     }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use corelog_format::{Batch, segment_file_name};
 
-use crate::commands::extract::args::{ExtractFormat, PayloadFraming};
+use crate::commands::extract::args::{ExtractArgs, ExtractFormat};
 use crate::commands::show::last_messages::visit_oldest_first;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::destination;
@@ -22,53 +22,31 @@ use crate::session::Session;
 use crate::source::discover::Partition;
 use crate::source::export;
 
-/// The destination of the selected data.
-#[derive(Debug)]
-pub(crate) enum ExtractDestination {
-    /// Copy the data to a file, a directory or standard output.
-    FileOrStdout {
-        format: ExtractFormat,
-        payload_encoding: PayloadEncoding,
-        output: Option<PathBuf>,
-    },
-    /// Write the payloads to a command's standard input.
-    Pipe { command: String, framing: PayloadFraming },
-}
-
 /// Extracts the selection. Memory use does not grow with its size.
-pub(crate) fn run(
-    session: &mut Session,
-    partitions: &[Partition],
-    selection: &Selection,
-    target: ExtractDestination,
-) -> Result<(), Failure> {
-    let salvages_damaged_batches = selection.last_messages_count.is_none();
-    let selection = &Selection { salvages_damaged_batches, ..selection.clone() };
-    match target {
-        ExtractDestination::Pipe { command, framing } => {
-            pipe::pipe_payloads(session, partitions, selection, &command, framing)
-        }
-        ExtractDestination::FileOrStdout { format: ExtractFormat::Raw, output: None, .. }
-            if io::stdout().is_terminal() =>
+pub(crate) fn run(session: &mut Session, args: &ExtractArgs) -> Result<(), Failure> {
+    let selection = &Selection {
+        last_messages_count: args.tail,
+        salvages_damaged_batches: args.tail.is_none(),
+        ..args.select.resolve(session)?
+    };
+    let partitions = &args.topics.find_partitions(session, &args.paths)?;
+    if let Some(command) = &args.pipe {
+        return pipe::pipe_payloads(session, partitions, selection, command, args.framing);
+    }
+    let path = args.output.clone().filter(|path| !destination::is_stdout(path));
+    let output = path.map_or(OutputWriter::Stdout, OutputWriter::UnopenedFile);
+    match args.format {
+        ExtractFormat::Raw
+            if matches!(output, OutputWriter::Stdout) && io::stdout().is_terminal() =>
         {
             let why =
                 "refusing to write binary batches to a terminal; use --output or --format ndjson";
             Err(Failure::unusable_path(Path::new("standard output"), why))
         }
-        ExtractDestination::FileOrStdout { format: ExtractFormat::Raw, output, .. } => {
-            copy_batches(session, partitions, selection, OutputWriter::new(output))
+        ExtractFormat::Raw => copy_batches(session, partitions, selection, output),
+        ExtractFormat::Ndjson => {
+            write_messages_as_ndjson(session, partitions, selection, args.payload, output)
         }
-        ExtractDestination::FileOrStdout {
-            format: ExtractFormat::Ndjson,
-            payload_encoding: payload,
-            output,
-        } => write_messages_as_ndjson(
-            session,
-            partitions,
-            selection,
-            payload,
-            OutputWriter::new(output),
-        ),
     }
 }
 
@@ -118,30 +96,13 @@ fn write_messages_as_ndjson(
     mut output: OutputWriter,
 ) -> Result<(), Failure> {
     let mut line = Vec::new();
+    let format = RowFormat { ndjson: true, payload_encoding: payload, ..RowFormat::default() };
     visit_oldest_first(session, partitions, selection, &mut |session, at, batch| {
         let header = batch.header();
-        let journal = at.journal_record_incarnation;
-        let names = at.names;
-        let row_format = RowFormat {
-            one_row_per_message: true,
-            show_partition: false,
-            ndjson: true,
-            is_in_json_array: false,
-            payload_encoding: payload,
-            excerpt_pattern: None,
-            journal_record_incarnation: journal,
-            names,
-        };
         for frame in selection.messages(&batch, at.start_offset) {
             line.clear();
-            let row = rows::write_message_row(
-                &mut line,
-                at.position,
-                header,
-                &frame,
-                row_format,
-                Style::default(),
-            )?;
+            let row =
+                rows::write_message_row(&mut line, at, header, &frame, format, Style::default())?;
             output.write(session, header.base_offset, &line)?;
             session.warn_if_payload_is_not_utf8(row)?;
         }
@@ -159,10 +120,6 @@ enum OutputWriter {
 }
 
 impl OutputWriter {
-    fn new(path: Option<PathBuf>) -> OutputWriter {
-        path.map_or(OutputWriter::Stdout, OutputWriter::UnopenedFile)
-    }
-
     /// Appends `bytes`. If the destination is a directory, the first call's `base_offset`
     /// determines the file name.
     fn write(

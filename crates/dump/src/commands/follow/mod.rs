@@ -8,7 +8,7 @@ mod segment;
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -19,12 +19,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
+use self::args::FollowArgs;
 use self::journals::{FollowedJournals, FollowedPartitionsByIncarnation};
 use self::partition::FollowedPartition;
-use crate::commands::job::report_discovery_problems;
 use crate::commands::show::RowPrinter;
 use crate::commands::show::last_messages::visit_oldest_first;
-use crate::commands::topic_args::TopicArgs;
+use crate::commands::topic_args::report_discovery_problems;
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::offset_parsing;
 use crate::scan::select::Selection;
@@ -66,17 +66,13 @@ impl StartFrom {
 
 /// Prints new batches until a signal arrives, the output is closed, or the limit of `rows` is
 /// reached.
-pub(crate) fn run(
-    session: &mut Session,
-    dir: &Path,
-    topics: &TopicArgs,
-    from: StartFrom,
-    mut rows: RowPrinter,
-) -> Result<(), Failure> {
+pub(crate) fn run(session: &mut Session, args: &FollowArgs) -> Result<(), Failure> {
+    let FollowArgs { path: ref dir, ref topics, from, .. } = *args;
+    let selection = Selection { last_messages_count: args.tail, ..args.select.resolve(session)? };
+    let mut rows = RowPrinter::new(selection, &args.rows, args.json, args.limit);
     let stop = register_stop_signals();
-    rows.format.one_row_per_message |= rows.selection.last_messages_count.is_some();
     let search =
-        || topics.discover_partitions(&[dir.to_owned()], AcceptedInputs::PlainFileSegments);
+        || topics.discover_partitions(std::slice::from_ref(dir), AcceptedInputs::PlainFileSegments);
     let partitions = report_discovery_problems(session, search())?;
     if session.has_failed() {
         return Ok(());

@@ -8,17 +8,21 @@ mod tests;
 use std::path::Path;
 
 use corelog_format::layout::{batch_header, index_entry, manifest};
+use corelog_format::names::MANIFEST_FILE;
 use corelog_format::{BATCH_BYTES_MAX, BatchHeader, FormatError};
 
+use self::args::HexArgs;
+use crate::commands::topic_args::report_discovery_problems;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::annotate::{self, BATCH_BYTES_MIN};
 use crate::scan::durable_mark;
+use crate::scan::journal::backlog::Backlog;
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
 use crate::scan::visit::selected_segments;
 use crate::scan::walk::{BatchBoundary, Flow, SegmentExpectations, WalkEvent, walk_from};
 use crate::session::Session;
-use crate::source::discover::{Partition, Segment};
+use crate::source::discover::{self, Segment};
 use crate::source::{AccessOptions, Source, SymlinkPolicy, input, kind};
 
 use print::{FrameSelection, HexPrinter};
@@ -32,22 +36,21 @@ pub(crate) enum SearchTarget {
     Position(u64),
 }
 
-/// The output options of `hex`.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct HexOptions {
-    /// Whether to show every frame and complete payloads.
-    pub(crate) show_all_frames: bool,
-    /// Whether to print one JSON document instead of text.
-    pub(crate) json: bool,
-}
-
-/// Prints the batch that contains `target`, from the first partition that has it.
-pub(crate) fn run(
-    session: &mut Session,
-    partitions: &[Partition],
-    target: SearchTarget,
-    options: HexOptions,
-) -> Result<(), Failure> {
+/// Prints the requested record, or the requested batch from the first partition that has it.
+pub(crate) fn run(session: &mut Session, args: &HexArgs) -> Result<(), Failure> {
+    let target = match args.at {
+        Some(at) if kind::has_index_name(&args.path) || args.path.ends_with(MANIFEST_FILE) => {
+            return show_index_or_manifest_record(session, &args.path, at, args);
+        }
+        Some(at) => SearchTarget::Position(at),
+        None => SearchTarget::Offset(args.offset.expect("--at or --offset is required")),
+    };
+    let found = discover::discover(std::slice::from_ref(&args.path));
+    let partitions = &report_discovery_problems(session, found)?;
+    let Some(first) = partitions.first() else { return Ok(()) };
+    for partition in partitions {
+        Backlog::read(session, partition)?.report_omitted_by_command(session, partition, "hex")?;
+    }
     let selection = match target {
         SearchTarget::Offset(offset) => {
             Selection { offsets: offset..offset.saturating_add(1), ..Selection::everything() }
@@ -75,31 +78,25 @@ pub(crate) fn run(
             let found = source
                 .retry_if_truncated(|source| finder.find(source, expectations, &selection))?;
             if let Some(found) = found {
-                return found.show(session, &segment.path, target, options);
+                return found.show(session, &segment.path, target, args);
             }
         }
     }
-    let path = partitions.first().map_or(Path::new(""), |first| &first.dir);
-    Err(Failure::unusable_path(
-        path,
-        match target {
-            SearchTarget::Offset(offset) => {
-                format!(
-                    "no batch contains offset {offset}; run corelog-dump ls to see the offset \
-                     ranges"
-                )
-            }
-            SearchTarget::Position(at) => format!("byte {at} is after the last batch"),
-        },
-    ))
+    let why = match target {
+        SearchTarget::Offset(offset) => format!(
+            "no batch contains offset {offset}; run corelog-dump ls to see the offset ranges"
+        ),
+        SearchTarget::Position(at) => format!("byte {at} is after the last batch"),
+    };
+    Err(Failure::unusable_path(&first.dir, why))
 }
 
 /// Shows the record of an index or a manifest that holds byte `at`.
-pub(crate) fn show_index_or_manifest_record(
+fn show_index_or_manifest_record(
     session: &mut Session,
     path: &Path,
     at: u64,
-    options: HexOptions,
+    args: &HexArgs,
 ) -> Result<(), Failure> {
     let is_index = kind::has_index_name(path);
     let len = if is_index { index_entry::LEN } else { manifest::LEN };
@@ -120,7 +117,7 @@ pub(crate) fn show_index_or_manifest_record(
     let window = source.read_window(record_start, len as u64)?;
     let bytes = &window[..window.len().min(len)];
     let fields = if is_index { index_entry::FIELDS.to_vec() } else { manifest::fields_of(bytes) };
-    let mut printer = HexPrinter::new(session, path, record_start, None, options, None)?;
+    let mut printer = HexPrinter::new(session, path, record_start, None, args, None)?;
     annotate::annotate_fixed_size_records(bytes, &fields, len, &mut |span| {
         printer.add_span(bytes, span)
     });
@@ -321,7 +318,7 @@ impl FoundBatch {
         session: &mut Session,
         path: &Path,
         target: SearchTarget,
-        options: HexOptions,
+        args: &HexArgs,
     ) -> Result<(), Failure> {
         let FoundBatch { position: at, bytes, validity: state } = self;
         let (wanted, why) = match (target, state) {
@@ -343,7 +340,7 @@ impl FoundBatch {
             session
                 .print_diagnostic(format_args!("{}: damage at {from}: {why}", EscapedPath(path)))?;
         }
-        let mut printer = HexPrinter::new(session, path, *at, Some(wanted), options, why)?;
+        let mut printer = HexPrinter::new(session, path, *at, Some(wanted), args, why)?;
         annotate::annotate_batch(bytes, &mut |span| printer.add_span(bytes, span));
         printer.finish()
     }

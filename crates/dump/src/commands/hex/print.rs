@@ -7,7 +7,7 @@ use std::path::Path;
 use corelog_format::FormatError;
 use serde::Serialize;
 
-use super::HexOptions;
+use super::args::HexArgs;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::annotate::{AnnotatedSpan, EnclosingStructure};
 use crate::output::json::{self, Hex};
@@ -39,7 +39,7 @@ pub(crate) enum FrameSelection {
 /// Prints the annotated fields of a batch, an index entry or a manifest.
 pub(crate) struct HexPrinter<'s> {
     session: &'s mut Session,
-    options: HexOptions,
+    args: &'s HexArgs,
     selected_frame: Option<FrameSelection>,
     /// File position of the first byte.
     start_position: u64,
@@ -76,11 +76,11 @@ impl<'s> HexPrinter<'s> {
         path: &Path,
         base: u64,
         selected_frame: Option<FrameSelection>,
-        options: HexOptions,
+        args: &'s HexArgs,
         scan_error: Option<FormatError>,
     ) -> Result<HexPrinter<'s>, Failure> {
         let out = &mut session.out;
-        if options.json {
+        if args.json {
             write!(out, "{{\"schema\":{JSON_SCHEMA_VERSION},\"path\":")?;
             json::write(out, &path.to_string_lossy())?;
             write!(out, ",\"position\":{base},\"fields\":[")?;
@@ -89,22 +89,17 @@ impl<'s> HexPrinter<'s> {
             let title = format!("{what} at {base} of {}", EscapedPath(path));
             writeln!(out, "{}", session.style.paint(Colour::Title, title))?;
         }
-        let frame = None;
-        let hidden_frames = None;
-        let current_part = None;
-        let separator = "\n";
-        let result = Ok(());
         Ok(HexPrinter {
             session,
-            options,
+            args,
             selected_frame,
             start_position: base,
             scan_error,
-            frame,
-            hidden_frames,
-            current_structure: current_part,
-            next_json_separator: separator,
-            write_result: result,
+            frame: None,
+            hidden_frames: None,
+            current_structure: None,
+            next_json_separator: "\n",
+            write_result: Ok(()),
         })
     }
 
@@ -132,7 +127,7 @@ impl<'s> HexPrinter<'s> {
         self.write_result?;
         self.write_result = Ok(());
         self.print_hidden_frames_summary()?;
-        if self.options.json {
+        if self.args.json {
             writeln!(self.session.out, "\n]}}")?;
         }
         Ok(())
@@ -144,7 +139,7 @@ impl<'s> HexPrinter<'s> {
             _ => CurrentFrame {
                 index_in_batch: index,
                 buffered_spans: Vec::new(),
-                is_shown: self.options.show_all_frames.then_some(true),
+                is_shown: self.args.all.then_some(true),
             },
         };
         if frame.is_shown != Some(true) {
@@ -208,7 +203,7 @@ impl<'s> HexPrinter<'s> {
         else {
             return Ok(());
         };
-        if self.options.json {
+        if self.args.json {
             return Ok(());
         }
         let frames = match first == last {
@@ -221,9 +216,9 @@ impl<'s> HexPrinter<'s> {
 
     fn print(&mut self, bytes: &[u8], span: &AnnotatedSpan) -> io::Result<()> {
         let all = &bytes[span.start_position..span.start_position + span.len];
-        let max = if self.options.show_all_frames { usize::MAX } else { SHOWN_FIELD_BYTES_MAX };
+        let max = if self.args.all { usize::MAX } else { SHOWN_FIELD_BYTES_MAX };
         let shown_bytes = &all[..all.len().min(max)];
-        if self.options.json {
+        if self.args.json {
             return self.print_json(span, shown_bytes);
         }
         self.print_heading(bytes, span)?;

@@ -13,11 +13,12 @@ use corelog_format::JOURNAL_DIR;
 use self::args::JournalArgs;
 use self::listing::{JournalListing, PartitionsByIncarnation};
 use crate::failure::{EscapedPath, Failure};
-use crate::output::json::{self, ListWriter};
-use crate::output::rows::{self, PayloadEncoding, RowFormat};
+use crate::output::json::ListWriter;
+use crate::output::rows::{self, RowFormat};
 use crate::scan::journal::directory::{Journals, data_dir_of_journals};
 use crate::scan::journal::file::Journal;
 use crate::scan::metadata_files;
+use crate::scan::visit::BatchLocation;
 use crate::scan::walk::Verdict;
 use crate::session::Session;
 use crate::source::SymlinkPolicy;
@@ -31,7 +32,7 @@ type JournalsAndDataDir = (Vec<Rc<Journal>>, Option<PathBuf>);
 /// Reports on the journals under each path.
 pub(crate) fn run(session: &mut Session, args: &JournalArgs) -> Result<(), Failure> {
     let name = if args.prints_messages() { "messages" } else { "journals" };
-    let mut list = args.json.then(|| ListWriter::begin(&mut session.out, name)).transpose()?;
+    let mut list = ListWriter::begin(&mut session.out, args.json, name)?;
     for path in &args.paths {
         let named = match !input::is_stdin(path) && path.is_dir() {
             true => read_directory(session, path),
@@ -57,15 +58,14 @@ pub(crate) fn run(session: &mut Session, args: &JournalArgs) -> Result<(), Failu
             let listing = JournalListing::new(session, journal, directories.as_ref(), args)?;
             if args.prints_messages() {
                 print_messages(session, &listing, args, &mut list)?;
-            } else if let Some(list) = &mut list {
-                list.write_item_separator(&mut session.out)?;
-                json::write(&mut session.out, &listing.json())?;
+            } else if args.json {
+                list.write_item(&mut session.out, &listing.json())?;
             } else {
                 write!(session.out, "{listing}")?;
             }
         }
     }
-    Ok(list.map_or(Ok(()), |list| list.end(&mut session.out))?)
+    Ok(list.end(&mut session.out)?)
 }
 
 fn read_directory(session: &mut Session, path: &Path) -> Result<JournalsAndDataDir, Failure> {
@@ -127,7 +127,7 @@ fn print_messages(
     session: &mut Session,
     listing: &JournalListing<'_>,
     args: &JournalArgs,
-    list: &mut Option<ListWriter>,
+    list: &mut ListWriter,
 ) -> Result<(), Failure> {
     let journal = listing.journal;
     let style = session.style;
@@ -136,34 +136,29 @@ fn print_messages(
         session.print_diagnostic(format_args!("{path}: {fault}"))?;
     }
     let mut reused = 0;
+    let format = RowFormat {
+        show_partition: listing.partitions.len() > 1,
+        ndjson: args.json || args.ndjson,
+        is_in_json_array: args.json,
+        payload_encoding: args.payload.unwrap_or_default(),
+        excerpt_pattern: None,
+    };
     for part in &listing.partitions {
-        let row_format = RowFormat {
-            one_row_per_message: true,
-            show_partition: listing.partitions.len() > 1,
-            ndjson: args.json || args.ndjson,
-            is_in_json_array: args.json,
-            payload_encoding: args.payload.unwrap_or(PayloadEncoding::None),
-            excerpt_pattern: None,
-            journal_record_incarnation: Some(part.incarnation()),
-            names: part.partition.and_then(|partition| partition.names.as_deref()),
-        };
-        if !row_format.ndjson {
+        if !format.ndjson {
             writeln!(session.out, "{}", part.summary(""))?;
         }
         for record in part.records.iter().filter(|record| record.is_intact) {
-            let printed = journal.with_batch(record, session.file_access, |at, batch| {
+            let printed = journal.with_batch(record, session.file_access, |position, batch| {
+                let at = BatchLocation {
+                    journal_record_incarnation: Some(part.incarnation()),
+                    names: part.partition.and_then(|partition| partition.names.as_deref()),
+                    ..BatchLocation::in_segment(&journal.file, position)
+                };
                 for frame in batch.frames() {
-                    if let Some(list) = list {
-                        list.write_item_separator(&mut session.out)?;
-                    }
-                    let row = rows::write_message_row(
-                        &mut session.out,
-                        at,
-                        batch.header(),
-                        &frame,
-                        row_format,
-                        style,
-                    )?;
+                    list.write_item_separator(&mut session.out)?;
+                    let out = &mut session.out;
+                    let row =
+                        rows::write_message_row(out, at, batch.header(), &frame, format, style)?;
                     session.warn_if_payload_is_not_utf8(row)?;
                 }
                 Ok(())

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use self::args::LsArgs;
 use self::summary::UsageSummary;
 use self::table::SegmentTable;
-use crate::commands::job::report_discovery_problems;
+use crate::commands::topic_args::report_discovery_problems;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, DynWriter};
 use crate::scan::durable_mark::DurableState;

@@ -12,7 +12,7 @@ use corelog_format::names;
 use corelog_format::{ConsumerKind, OffsetEntry};
 
 use self::args::OffsetsArgs;
-use crate::commands::job::report_discovery_problems;
+use crate::commands::topic_args::report_discovery_problems;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::topic_names::TopicNames;
 use crate::scan::cursor::BatchCursor;

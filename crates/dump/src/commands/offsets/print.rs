@@ -1,7 +1,7 @@
 //! The table and the JSON document of `offsets`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use corelog_format::ConsumerKind;
@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::args::OffsetsArgs;
 use super::{ConsumerKindAndId, PartitionConsumerOffsets};
 use crate::failure::EscapedPath;
-use crate::output::json::{self, DynWriter, ListWriter};
+use crate::output::json::{DynWriter, ListWriter};
 use crate::output::line_wrap::WrappedLine;
 use crate::output::style::{Colour, Style};
 use crate::output::topic_names::TopicNames;
@@ -122,23 +122,21 @@ fn lag_per_topic<'a>(
 }
 
 pub(super) fn print_json(
-    out: DynWriter<'_>,
+    out: &mut impl Write,
     args: &OffsetsArgs,
     logs: &[PartitionConsumerOffsets<'_>],
 ) -> io::Result<()> {
-    let mut list = ListWriter::begin(out, "offsets")?;
+    let mut list = ListWriter::begin(out, true, "offsets")?;
     for log in logs {
         for &key in log.stored_offsets.keys() {
             let reader = ConsumerInfo::new(args, &log.partition.dir, log.partition, key);
-            list.write_item_separator(out)?;
-            json::write(out, &StoredOffset { reader, position: ConsumerPosition::new(log, key) })?;
+            list.write_item(
+                out,
+                &StoredOffset { reader, position: ConsumerPosition::new(log, key) },
+            )?;
         }
     }
-    list.begin_next_list(out, "totals")?;
-    for total in lag_per_topic(args, logs) {
-        list.write_item_separator(out)?;
-        json::write(out, &total)?;
-    }
+    list.write_next_list(out, "totals", lag_per_topic(args, logs))?;
     list.end(out)
 }
 

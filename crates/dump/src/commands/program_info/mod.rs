@@ -101,6 +101,6 @@ pub(crate) fn print_completions(session: &mut Session, shell: Shell) -> Result<(
 
 /// Prints the manual page of the program, or of the command that these words name.
 pub(crate) fn print_man_page(session: &mut Session, words: &[String]) -> Result<(), Failure> {
-    let page = manual::page(program(), words).map_err(Failure::UnknownCommand)?;
+    let page = manual::page(program(), words).map_err(Failure::Other)?;
     Ok(session.out.write_all(page.as_bytes())?)
 }

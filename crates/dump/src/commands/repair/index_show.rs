@@ -7,6 +7,8 @@ use std::path::Path;
 use corelog_format::{INDEX_ENTRY_LEN, IndexEntry};
 use serde::Serialize;
 
+use super::args::IndexShowArgs;
+use crate::commands::topic_args::report_discovery_problems;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, ListWriter};
 use crate::output::style::{Colour, Style};
@@ -15,7 +17,7 @@ use crate::scan::durable_mark::DurableState;
 use crate::scan::index_check::{index_path_of, is_incomplete_index_expected};
 use crate::session::Session;
 use crate::source::Source;
-use crate::source::discover::Partition;
+use crate::source::discover::{self, AcceptedInputs};
 
 const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
 
@@ -23,13 +25,10 @@ const JSON_SCHEMA_VERSION: u64 = 1;
 
 /// Prints the entries of each log's index, one per line, in constant memory. An absent index gets a
 /// notice and is not an error.
-pub(crate) fn run(
-    session: &mut Session,
-    partitions: &[Partition],
-    ndjson: bool,
-    json: bool,
-) -> Result<(), Failure> {
-    let mut list = json.then(|| ListWriter::begin(&mut session.out, "entries")).transpose()?;
+pub(super) fn run(session: &mut Session, args: &IndexShowArgs) -> Result<(), Failure> {
+    let found = discover::discover_accepted_inputs(&args.paths, AcceptedInputs::SegmentsAndIndexes);
+    let partitions = report_discovery_problems(session, found)?;
+    let mut list = ListWriter::begin(&mut session.out, args.json, "entries")?;
     for segment in partitions.iter().flat_map(|partition| &partition.segments) {
         let path =
             if segment.is_index { segment.path.clone() } else { index_path_of(&segment.path) };
@@ -37,13 +36,10 @@ pub(crate) fn run(
             true => segment.open(session.file_access),
             false => Source::open(&path, segment.symlink_policy, session.file_access),
         };
-        match opened {
-            Ok(mut source) => {
-                if let Err(failure) = print_entries(session, &path, &mut source, ndjson, &mut list)
-                {
-                    session.report_failure(failure)?;
-                }
-            }
+        match opened
+            .and_then(|mut source| print_entries(session, &path, &mut source, args, &mut list))
+        {
+            Ok(()) => {}
             Err(failure) if failure.is_not_found() => {
                 let durable = path.parent().and_then(|dir| DurableState::read(dir).ok());
                 let is_normal =
@@ -54,27 +50,36 @@ pub(crate) fn run(
             Err(failure) => session.report_failure(failure)?,
         }
     }
-    Ok(list.map_or(Ok(()), |list| list.end(&mut session.out))?)
+    Ok(list.end(&mut session.out)?)
 }
 
 fn print_entries(
     session: &mut Session,
     path: &Path,
     source: &mut Source,
-    ndjson: bool,
-    list: &mut Option<ListWriter>,
+    args: &IndexShowArgs,
+    list: &mut ListWriter,
 ) -> Result<(), Failure> {
     let style = session.style;
+    let name = &path.to_string_lossy();
     let mut at = 0;
     while let Some(bytes) = source.read_window(at, ENTRY_BYTES)?.first_chunk() {
         let entry = IndexEntry::decode(bytes);
         let out = &mut session.out;
-        match list {
-            Some(list) => {
-                list.write_item_separator(out).and_then(|()| print_json(out, path, &entry))?
-            }
-            None if ndjson => print_json(out, path, &entry).and_then(|()| writeln!(out))?,
-            None => print_text(out, &entry, style)?,
+        let IndexEntry { base_offset, base_timestamp, position } = entry;
+        let row = IndexEntryJson {
+            schema: JSON_SCHEMA_VERSION,
+            path: name,
+            base_offset,
+            base_timestamp,
+            position,
+        };
+        if args.json {
+            list.write_item(out, &row)?;
+        } else if args.ndjson {
+            json::write_line(out, &row)?;
+        } else {
+            print_text(out, &entry, style)?;
         }
         at += ENTRY_BYTES;
     }
@@ -100,25 +105,14 @@ fn print_text(out: &mut dyn Write, entry: &IndexEntry, style: Style) -> io::Resu
     )
 }
 
-fn print_json(out: &mut dyn Write, path: &Path, entry: &IndexEntry) -> io::Result<()> {
-    #[derive(Serialize)]
-    struct IndexEntryJson<'a> {
-        schema: u64,
-        path: &'a str,
-        base_offset: u64,
-        base_timestamp: u64,
-        position: u64,
-    }
-    let IndexEntry { base_offset, base_timestamp, position } = *entry;
-    let path = &path.to_string_lossy();
-    json::write(
-        out,
-        &IndexEntryJson {
-            schema: JSON_SCHEMA_VERSION,
-            path,
-            base_offset,
-            base_timestamp,
-            position,
-        },
-    )
+#[derive(Serialize)]
+pub(crate) struct IndexEntryJson<'a> {
+    schema: u64,
+    /// The path of the index.
+    path: &'a str,
+    base_offset: u64,
+    /// Microseconds since 1970.
+    base_timestamp: u64,
+    /// The position of the batch in the log.
+    position: u64,
 }

@@ -15,7 +15,8 @@
 mod apply;
 pub(crate) mod args;
 mod files;
-pub(crate) mod index_show;
+pub(crate) mod index;
+mod index_show;
 mod individual_files;
 mod journal_check;
 mod lock;
@@ -23,6 +24,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -30,29 +32,24 @@ use corelog_format::names;
 use corelog_format::{gap_file_name, index_file_name, segment_file_name};
 use serde_json::{Value, json};
 
-use crate::commands::verify;
+use crate::commands::topic_args::report_discovery_problems;
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::json;
+use crate::output::json::{self, ListWriter};
 use crate::scan::durable_mark::{DurableState, ManifestProblem};
-use crate::scan::index_check::IndexState;
-use crate::scan::metadata_files;
-use crate::scan::partition_watcher::PartitionWatcher;
+use crate::scan::metadata_files::{self, IncompleteBackup};
 use crate::scan::tiered::TieringState;
 use crate::session::Session;
 use crate::source::AccessOptions;
 use crate::source::discover::{self, AcceptedInputs, Partition};
-use files::PartitionDir;
 use lock::LockResult;
 use plan::{Deferral, FileReplacement, RepairPlan};
 
-/// The options of `repair` and `index`.
+/// The options of a repair.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RepairOptions {
     /// Whether to change files. Otherwise the plan is only printed.
     pub(crate) apply: bool,
-    /// Whether to print one JSON document instead of text.
-    pub(crate) json: bool,
     /// Whether to accept offsets as lost even if the bucket may have them.
     pub(crate) ignore_bucket: bool,
 }
@@ -67,12 +64,10 @@ struct PartitionRepairReport {
 }
 
 /// Repairs the partitions or, without `--apply`, prints the plans.
-pub(crate) fn run(
-    session: &mut Session,
-    partitions: &[Partition],
-    options: RepairOptions,
-) -> Result<(), Failure> {
-    let mut printer = ResultPrinter::begin(session, options, "partitions")?;
+pub(crate) fn run(session: &mut Session, args: &args::RepairArgs) -> Result<(), Failure> {
+    let options = RepairOptions { apply: args.apply, ignore_bucket: args.ignore_bucket };
+    let partitions = &find_repairable_partitions(session, &args.paths)?;
+    let mut list = ListWriter::begin(&mut session.out, args.json, "partitions")?;
     let mut reported_lock = None;
     for partition in partitions {
         let partition = match individual_files::partition_to_repair(partition) {
@@ -93,7 +88,10 @@ pub(crate) fn run(
                 {
                     session.record_damage();
                 }
-                printer.print_item(session, || done.json(), &*done)?;
+                match args.json {
+                    true => list.write_item(&mut session.out, &done.json())?,
+                    false => write!(session.out, "{done}")?,
+                }
             }
             // The partitions of a data directory share its lock, so report it only once.
             Ok(RepairOutcome::Locked(path)) if reported_lock.as_ref() == Some(&path) => {}
@@ -104,7 +102,27 @@ pub(crate) fn run(
             Err(failure) => session.report_failure(failure)?,
         }
     }
-    printer.end(session)
+    Ok(list.end(&mut session.out)?)
+}
+
+/// Finds the partitions under `paths`. Refuses incomplete backups, and leaves out their partitions.
+fn find_repairable_partitions(
+    session: &mut Session,
+    paths: &[PathBuf],
+) -> Result<Vec<Partition>, Failure> {
+    let found = discover::discover_accepted_inputs(paths, AcceptedInputs::PlainFileSegments);
+    let mut refused = BTreeSet::from_iter(
+        found.data_dirs.iter().filter_map(|it| IncompleteBackup::detect_in(it)),
+    );
+    let mut partitions = report_discovery_problems(session, found)?;
+    partitions.retain(|partition| {
+        let backup = metadata_files::enclosing_incomplete_backup(&partition.dir);
+        let is_repairable = backup.is_none();
+        refused.extend(backup);
+        is_repairable
+    });
+    refused.iter().try_for_each(|backup| session.report_refused_repair(backup))?;
+    Ok(partitions)
 }
 
 fn report_refusal_for_locked_file(session: &mut Session, path: &Path) -> Result<(), Failure> {
@@ -140,7 +158,7 @@ fn repair_unless_journal_has_records(
 /// file is read.
 fn repair_partition(
     partition: &Partition,
-    RepairOptions { apply, ignore_bucket, .. }: RepairOptions,
+    RepairOptions { apply, ignore_bucket }: RepairOptions,
 ) -> Result<RepairOutcome, Failure> {
     let _locks = match take_or_check_locks(partition, apply)? {
         Ok(locks) => locks,
@@ -329,124 +347,4 @@ pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
         Ok(RepairOutcome::NeedsJournalReplay(why)) => Err(why),
         Err(failure) => Err(failure.to_string()),
     }
-}
-
-/// Prints results, either as items of a list in one JSON document or as text.
-struct ResultPrinter {
-    json: bool,
-    next_json_separator: &'static str,
-}
-
-impl ResultPrinter {
-    fn begin(
-        session: &mut Session,
-        options: RepairOptions,
-        list: &str,
-    ) -> Result<ResultPrinter, Failure> {
-        if options.json {
-            write!(session.out, "{{\"schema\":1,\"{list}\":[")?;
-        }
-        Ok(ResultPrinter { json: options.json, next_json_separator: "\n" })
-    }
-
-    fn print_item(
-        &mut self,
-        session: &mut Session,
-        json: impl FnOnce() -> Value,
-        text: &dyn std::fmt::Display,
-    ) -> Result<(), Failure> {
-        if self.json {
-            write!(session.out, "{}", self.next_json_separator)?;
-            self.next_json_separator = ",\n";
-            json::write(&mut session.out, &json())?;
-        } else {
-            write!(session.out, "{text}")?;
-        }
-        Ok(())
-    }
-
-    fn end(self, session: &mut Session) -> Result<(), Failure> {
-        if self.json {
-            writeln!(session.out, "]}}")?;
-        }
-        Ok(())
-    }
-}
-
-/// `index check` and `index rebuild`: reports the state of each index. A rebuild replaces faulty
-/// indexes, and also writes pending indexes, which the engine has not finished yet.
-pub(crate) fn check_or_rebuild_indexes(
-    session: &mut Session,
-    partitions: &[Partition],
-    options: RepairOptions,
-    rebuild: bool,
-) -> Result<(), Failure> {
-    let mut printer = ResultPrinter::begin(session, options, "indexes")?;
-    // The partitions of a data directory share its lock, so they would all report the same refusal.
-    session.suppress_duplicate_diagnostics();
-    let watcher = &mut PartitionWatcher::new(partitions);
-    for partition in partitions {
-        let locks = match rebuild {
-            true => take_or_check_locks(partition, options.apply)?,
-            false => Ok(None),
-        };
-        let _locks = match locks {
-            Ok(locks) => locks,
-            Err(path) => {
-                report_refusal_for_locked_file(session, &path)?;
-                continue;
-            }
-        };
-        let Some((reports, _)) =
-            verify::verify_partition_unless_replaced_meanwhile(session, watcher, partition)?
-        else {
-            continue;
-        };
-        for report in reports {
-            let is_faulty = report.index.is_faulty();
-            let is_wanted = is_faulty || report.index != IndexState::Ok && report.batches > 0;
-            let mut rebuilt = false;
-            if let (true, true, Some(log)) =
-                (is_wanted, rebuild && options.apply, report.offset_in_name)
-            {
-                let partition_dir = PartitionDir::prepare_for_repair(&partition.dir)?;
-                apply::rebuild_index(&partition_dir, partition, log)?;
-                rebuilt = true;
-            }
-            if is_faulty && !rebuilt {
-                session.record_damage();
-            }
-            if let (true, true, None) = (is_faulty, rebuild, report.offset_in_name) {
-                session.print_diagnostic(match partition.has_export() {
-                    true => format!("{}: an export has no index", EscapedPath(&report.path)),
-                    false => individual_files::refusal_for_name_without_offset(
-                        &report.path,
-                        report.first_offset,
-                    )
-                    .to_string(),
-                })?;
-            }
-            let path = names::with_suffix(&report.path, names::INDEX_SUFFIX);
-            let state = if rebuilt { "rebuilt" } else { report.index.as_str() };
-            let name = path.to_string_lossy();
-            let batches = report.batches;
-            let json = || {
-                let object = |state| json!({"path": name, "index": state, "batches": batches});
-                match rebuilt {
-                    true => object(state),
-                    false => report.index.add_pending_flag_to_json(object(
-                        report.index.with_pending_as_stale_or_missing().as_str(),
-                    )),
-                }
-            };
-            let is_due = rebuild && is_faulty && !rebuilt && report.offset_in_name.is_some();
-            let hint = if is_due { "; run with --apply to rebuild it" } else { "" };
-            printer.print_item(
-                session,
-                json,
-                &format!("{state:<9} {}{hint}\n", EscapedPath(&path)),
-            )?;
-        }
-    }
-    printer.end(session)
 }

@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::commands::select_args::SelectArgs;
 use crate::commands::topic_args::TopicArgs;
-use crate::output::rows::{PayloadEncoding, RowFormat};
+use crate::output::rows::PayloadEncoding;
 
 /// Print the batches or messages in segment files. Everything printed is verified first.
 ///
@@ -60,23 +60,4 @@ pub(crate) struct RowFormatArgs {
     /// Print payloads as text, hex, base64 or none. Implies --messages.
     #[arg(long, value_enum, value_name = "AS", hide_possible_values = true)]
     pub(crate) payload: Option<PayloadEncoding>,
-}
-
-impl RowFormatArgs {
-    /// Returns the row format that the flags select.
-    pub(crate) fn row_format(&self) -> RowFormat<'static> {
-        let RowFormatArgs { messages, ndjson, payload } = *self;
-        let messages = messages || payload.is_some();
-        let payload = payload.unwrap_or(PayloadEncoding::None);
-        RowFormat {
-            one_row_per_message: messages,
-            show_partition: false,
-            ndjson,
-            is_in_json_array: false,
-            payload_encoding: payload,
-            excerpt_pattern: None,
-            journal_record_incarnation: None,
-            names: None,
-        }
-    }
 }

@@ -6,6 +6,7 @@ pub(crate) mod last_messages;
 use corelog_format::{Batch, Frame};
 use regex::bytes::Regex;
 
+use self::args::{RowFormatArgs, ShowArgs};
 use self::last_messages::visit_oldest_first;
 use crate::failure::Failure;
 use crate::output::json::ListWriter;
@@ -23,43 +24,65 @@ use crate::source::discover::Partition;
 pub(crate) struct RowPrinter {
     pub(crate) selection: Selection,
     pub(crate) format: RowFormat<'static>,
-    pub(crate) order: Order,
+    /// Whether to print one line per message instead of one per batch.
+    one_row_per_message: bool,
+    order: Order,
     /// The number of lines that remain to be skipped.
-    pub(crate) rows_to_skip: u64,
+    rows_to_skip: u64,
     /// The number of lines that may still be printed.
     pub(crate) rows_remaining: u64,
     /// The open JSON list, if the lines are printed as its items.
-    pub(crate) json_list: Option<ListWriter>,
+    json_list: ListWriter,
     /// Whether `--payload` was given, which replaces the excerpts of `--grep`.
-    pub(crate) has_payload_option: bool,
+    has_payload_option: bool,
 }
 
 /// Prints the selection from all partitions. Memory use does not grow with the output.
-pub(crate) fn run(
-    session: &mut Session,
-    partitions: &[Partition],
-    mut rows: RowPrinter,
-) -> Result<(), Failure> {
+pub(crate) fn run(session: &mut Session, args: &ShowArgs) -> Result<(), Failure> {
+    let selection = Selection { last_messages_count: args.tail, ..args.select.resolve(session)? };
+    let partitions = &args.topics.find_partitions(session, &args.paths)?;
+    let order = if args.reverse { Order::Backwards } else { Order::Forwards };
+    let rows = RowPrinter::new(selection.clone(), &args.rows, args.json, args.limit);
+    let name = if rows.one_row_per_message { "messages" } else { "batches" };
+    let json_list = ListWriter::begin(&mut session.out, args.json, name)?;
+    let mut rows = RowPrinter { order, rows_to_skip: args.skip, json_list, ..rows };
+    rows.format.is_in_json_array = args.json;
     rows.format.show_partition =
         partitions.len() > 1 || partitions.iter().any(Partition::has_export);
-    rows.format.one_row_per_message |= rows.selection.last_messages_count.is_some();
-    if rows.format.is_in_json_array {
-        let name = if rows.format.one_row_per_message { "messages" } else { "batches" };
-        rows.json_list = Some(ListWriter::begin(&mut session.out, name)?);
-    }
     if rows.rows_remaining > 0 {
-        let selection = rows.selection.clone();
-        let order = rows.order;
         let on: &mut OnBatch<'_> = &mut |session, at, batch| rows.print(session, at, &batch);
         match order {
             Order::Forwards => visit_oldest_first(session, partitions, &selection, on)?,
             Order::Backwards => visit_newest_first(session, partitions, &selection, on)?,
         }
     }
-    Ok(rows.json_list.map_or(Ok(()), |list| list.end(&mut session.out))?)
+    Ok(rows.json_list.end(&mut session.out)?)
 }
 
 impl RowPrinter {
+    pub(crate) fn new(
+        selection: Selection,
+        args: &RowFormatArgs,
+        is_json: bool,
+        limit: Option<u64>,
+    ) -> RowPrinter {
+        RowPrinter {
+            format: RowFormat {
+                ndjson: is_json || args.ndjson,
+                payload_encoding: args.payload.unwrap_or_default(),
+                ..RowFormat::default()
+            },
+            one_row_per_message: args.messages
+                || args.payload.is_some()
+                || selection.last_messages_count.is_some(),
+            selection,
+            order: Order::Forwards,
+            rows_to_skip: 0,
+            rows_remaining: limit.unwrap_or(u64::MAX),
+            json_list: ListWriter::default(),
+            has_payload_option: args.payload.is_some(),
+        }
+    }
     /// Prints the selected part of a batch, as far as the limit allows.
     pub(crate) fn print(
         &mut self,
@@ -72,21 +95,15 @@ impl RowPrinter {
             batch.frames().filter(|frame| render::message_offset(header, frame) >= at.start_offset);
         match self.order {
             _ if self.rows_remaining == 0 => {}
-            _ if !self.format.one_row_per_message && self.excerpt_pattern().is_none() => {
+            _ if !self.one_row_per_message && self.excerpt_pattern().is_none() => {
                 if frames.any(|it| self.selection.matches(header, &it))
                     && self.begin_row_unless_skipped(session)?
                 {
-                    let row_format = RowFormat {
-                        journal_record_incarnation: at.journal_record_incarnation,
-                        names: at.names,
-                        ..self.format
-                    };
                     rows::write_batch_row(
                         &mut session.out,
-                        at.path,
-                        at.position,
+                        at,
                         header,
-                        row_format,
+                        self.format,
                         session.style,
                     )?;
                 }
@@ -119,21 +136,9 @@ impl RowPrinter {
                 break;
             }
             if self.selection.matches(header, &frame) && self.begin_row_unless_skipped(session)? {
-                let row_format = RowFormat {
-                    excerpt_pattern: self.excerpt_pattern(),
-                    journal_record_incarnation: at.journal_record_incarnation,
-                    names: at.names,
-                    ..self.format
-                };
-                let style = session.style;
-                let row = rows::write_message_row(
-                    &mut session.out,
-                    at.position,
-                    header,
-                    &frame,
-                    row_format,
-                    style,
-                )?;
+                let format = RowFormat { excerpt_pattern: self.excerpt_pattern(), ..self.format };
+                let out = &mut session.out;
+                let row = rows::write_message_row(out, at, header, &frame, format, session.style)?;
                 session.warn_if_payload_is_not_utf8(row)?;
             }
         }
@@ -148,9 +153,7 @@ impl RowPrinter {
             return Ok(false);
         }
         self.rows_remaining -= 1;
-        if let Some(list) = &mut self.json_list {
-            list.write_item_separator(&mut session.out)?;
-        }
+        self.json_list.write_item_separator(&mut session.out)?;
         Ok(true)
     }
 }

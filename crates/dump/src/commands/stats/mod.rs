@@ -7,29 +7,16 @@ mod svg;
 mod text_charts;
 mod time_series;
 
-use std::path::PathBuf;
-
 use corelog_format::{BatchHeader, Frame};
 
 use crate::failure::{EscapedPath, Failure};
 use crate::output::{destination, render};
-use crate::scan::select::Selection;
 use crate::scan::visit::{Order, for_each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
-use crate::source::discover::Partition;
 
 use histogram::Histogram;
 use time_series::ThroughputSeries;
-
-/// The output options of `stats`.
-#[derive(Debug)]
-pub(crate) struct StatsOutputOptions {
-    /// Whether to print one JSON document instead of text charts.
-    pub(crate) json: bool,
-    /// The file to write SVG charts to.
-    pub(crate) svg: Option<PathBuf>,
-}
 
 /// The statistics of the selected data. Their size does not grow with the data.
 #[derive(Debug, Default)]
@@ -74,14 +61,11 @@ enum Unit {
 }
 
 /// Collects the statistics and prints them.
-pub(crate) fn run(
-    session: &mut Session,
-    partitions: &[Partition],
-    selection: &Selection,
-    output: &StatsOutputOptions,
-) -> Result<(), Failure> {
-    let prints_svg = output.svg.as_deref().filter(|path| destination::is_stdout(path));
-    if let (Some(path), true) = (prints_svg, output.json) {
+pub(crate) fn run(session: &mut Session, args: &args::StatsArgs) -> Result<(), Failure> {
+    let selection = &args.select.resolve(session)?;
+    let partitions = &args.topics.find_partitions(session, &args.paths)?;
+    let prints_svg = args.svg.as_deref().filter(|path| destination::is_stdout(path));
+    if let (Some(path), true) = (prints_svg, args.json) {
         let why = "--svg and --json cannot share standard output; give --svg a file name";
         return Err(Failure::unusable_path(path, why));
     }
@@ -111,12 +95,12 @@ pub(crate) fn run(
     if prints_svg.is_some() {
         return Ok(svg::write(&stats, &mut session.out)?);
     }
-    if let Some(path) = &output.svg {
+    if let Some(path) = &args.svg {
         svg::write(&stats, destination::create_new_file_or_open_pipe(path)?)
             .map_err(Failure::io(path, "write"))?;
         session.print_diagnostic(format_args!("{}: written", EscapedPath(path)))?;
     }
-    match output.json {
+    match args.json {
         true => json::write(&stats, &mut session.out)?,
         false => text_charts::write(&stats, &mut session.out, session.style)?,
     }

@@ -35,9 +35,3 @@ pub(crate) struct VerifyArgs {
     #[arg(long, value_name = "N")]
     pub(crate) jobs: Option<std::num::NonZeroUsize>,
 }
-
-/// Returns the number of files to verify in parallel. The default is the number of CPUs.
-pub(crate) fn jobs_or_cpu_count(requested: Option<std::num::NonZeroUsize>) -> usize {
-    let cpus = || std::thread::available_parallelism().ok();
-    requested.or_else(cpus).map_or(1, std::num::NonZeroUsize::get)
-}

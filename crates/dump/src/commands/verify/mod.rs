@@ -12,19 +12,19 @@ mod startup_files;
 mod summary;
 pub(crate) mod verdicts;
 
-use std::collections::BTreeSet;
 use std::io::Write;
-use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use corelog_format::JOURNAL_DIR;
 use corelog_format::names;
 
+use self::args::VerifyArgs;
 use self::partition_report::PartitionReport;
 use self::report::SegmentReport;
 use self::segment_report::segment_report;
 use self::summary::VerifySummary;
 use crate::commands::journal;
+use crate::commands::topic_args::report_discovery_problems;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json;
 use crate::scan::durable_mark::{DurableState, ManifestProblem, report_manifest_problem};
@@ -36,20 +36,18 @@ use crate::scan::visible_start::visible_start;
 use crate::scan::walk::{Verdict, VerificationLevel};
 use crate::session::Session;
 use crate::source::AccessOptions;
-use crate::source::discover::{Partition, Segment};
+use crate::source::discover::{self, AcceptedInputs, Discovery, Partition, Segment};
 use crate::source::export;
 
 /// The options of `verify`.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct VerifyOptions {
-    /// Whether to print one JSON document instead of text.
-    pub(crate) json: bool,
+struct VerifyOptions {
     /// Which checksums to verify.
-    pub(crate) level: VerificationLevel,
+    level: VerificationLevel,
     /// The number of files to verify in parallel.
-    pub(crate) parallel_jobs: usize,
+    parallel_jobs: usize,
     /// Whether to also report each partition's batches that are only in a journal.
-    pub(crate) reports_backlogs: bool,
+    reports_backlogs: bool,
 }
 
 /// The state that the work items of one partition share.
@@ -76,22 +74,49 @@ enum WorkResult<'w> {
     Segment(&'w Segment, Result<Box<SegmentReport>, Failure>),
 }
 
+/// Finds the partitions and the data directories to verify.
+fn discover_selected(VerifyArgs { paths, topics, .. }: &VerifyArgs) -> Discovery {
+    // `discover_partitions` also looks for missing files. That is needed only for directories other
+    // than data directories, because `verify` itself lists the files that a data directory lacks.
+    if topics.selects_all() && paths.iter().all(|it| !it.is_dir() || discover::is_data_dir(it)) {
+        return discover::discover(paths);
+    }
+    let mut found = topics.discover_partitions(paths, AcceptedInputs::SegmentsFromAnySource);
+    if !topics.selects_all() {
+        // Skip the checks of whole data directories, as if the user had named only the selected
+        // partition directories.
+        found.data_dirs.clear();
+        if found.partitions.is_empty()
+            && found.failures.is_empty()
+            && found.missing_data_messages.is_empty()
+        {
+            let why = "no partition directory matches the selection, so nothing was verified";
+            found.failures.push(Failure::unusable_path(&paths[0], why));
+        }
+    }
+    found
+}
+
 /// Verifies the segments of all partitions. Memory use grows with the number of segments in a
 /// partition, not with their size, and for JSON output with the number of partitions.
 ///
-/// A damaged catalog affects the exit code only in `named_data_dirs`, the data directories that the
-/// user named. The same holds for a damaged journal, unless partitions may have lost batches in it.
-pub(crate) fn run(
-    session: &mut Session,
-    partitions: &[Partition],
-    named_data_dirs: &BTreeSet<PathBuf>,
-    options: VerifyOptions,
-) -> Result<(), Failure> {
+/// A damaged catalog affects the exit code only in the data directories that the user named. The
+/// same holds for a damaged journal, unless partitions may have lost batches in it.
+pub(crate) fn run(session: &mut Session, args: &VerifyArgs) -> Result<(), Failure> {
+    let found = discover_selected(args);
+    let named_data_dirs = found.data_dirs.clone();
+    let partitions = &report_discovery_problems(session, found)?;
+    let jobs = args.jobs.or_else(|| std::thread::available_parallelism().ok());
+    let options = VerifyOptions {
+        level: args.level,
+        parallel_jobs: jobs.map_or(1, usize::from),
+        reports_backlogs: true,
+    };
     let mut separator = "\n";
     let mut partitions_json: Vec<u8> = Vec::new();
     let mut summary = VerifySummary::default();
     let mut data_dirs = named_data_dirs.clone();
-    if options.json {
+    if args.json {
         write!(session.out, "{{\"schema\":1,\"files\":[")?;
     }
     let watcher = &mut PartitionWatcher::new(partitions);
@@ -110,7 +135,7 @@ pub(crate) fn run(
                 if report.verdict != Verdict::Clean {
                     session.record_damage();
                 }
-                if options.json {
+                if args.json {
                     write!(session.out, "{separator}")?;
                     separator = ",\n";
                     json::write(&mut session.out, &report::json(report))?;
@@ -118,7 +143,7 @@ pub(crate) fn run(
                     write!(session.out, "{report}")?;
                 }
             }
-            if options.json {
+            if args.json {
                 partitions_json.extend_from_slice(if partitions_json.is_empty() {
                     b"\n"
                 } else {
@@ -165,7 +190,7 @@ pub(crate) fn run(
         }
         checked.push((data_dir, dir_journals, faults));
     }
-    if options.json {
+    if args.json {
         write!(session.out, "],\n\"partitions\":[")?;
         session.out.write_all(&partitions_json)?;
         write!(session.out, "],\n\"data\":[")?;
@@ -224,12 +249,8 @@ pub(crate) fn verify_partition_unless_replaced_meanwhile(
     watcher: &mut PartitionWatcher<'_>,
     partition: &Partition,
 ) -> Result<Option<(Vec<SegmentReport>, PartitionReport)>, Failure> {
-    let options = VerifyOptions {
-        json: false,
-        level: VerificationLevel::Full,
-        parallel_jobs: 1,
-        reports_backlogs: false,
-    };
+    let options =
+        VerifyOptions { level: VerificationLevel::Full, parallel_jobs: 1, reports_backlogs: false };
     let mut found = None;
     let one = std::slice::from_ref(partition);
     verify_each_partition(session, watcher, one, options, &mut |_, reports, partition_info| {
@@ -365,7 +386,7 @@ fn finish_partition(
         Ok((_, Some(problem))) => {
             report_manifest_problem(session, &dir.join(names::MANIFEST_FILE), problem)?
         }
-        Err(failure) => session.report_failure(failure.duplicate())?,
+        Err(failure) => session.report_failure(Failure::Other(failure.to_string()))?,
     }
     failures
         .into_iter()
