@@ -169,13 +169,13 @@ impl OffsetGapDetector {
         session: &mut Session,
         header: &BatchHeader,
     ) -> Result<(), Failure> {
-        let time = (header.base_offset >= self.monotonic_time_from_offset)
-            .then_some(header.base_timestamp);
-        self.record_read_range(
-            session,
-            header.base_offset..header.end_offset().unwrap_or(u64::MAX),
-            time,
-        )
+        let offsets = header.base_offset..header.end_offset().unwrap_or(u64::MAX);
+        self.record_read_range(session, offsets, self.monotonic_time(header))
+    }
+
+    /// The batch's timestamp, if it is in the part of the log in which timestamps increase.
+    pub(crate) fn monotonic_time(&self, header: &BatchHeader) -> Option<u64> {
+        (header.base_offset >= self.monotonic_time_from_offset).then_some(header.base_timestamp)
     }
 
     /// Records a segment in a forward pass, with its number of messages if they could be counted.

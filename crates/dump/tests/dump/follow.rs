@@ -318,3 +318,27 @@ fn follow_tolerates_a_segment_deleted_between_listing_and_opening() {
     assert!(follower.child.wait().unwrap().success(), "{:?}", notices.last());
     assert!(follower.read_next_offset() <= 2);
 }
+
+#[test]
+fn follow_ends_when_every_partition_has_passed_the_selected_range() {
+    for range in ["--offset=0..4", "--time=..1700000000000003"] {
+        let scratch = ScratchDir::new();
+        let write = |id, segment: Segment| {
+            segment.write(&scratch, &format!("partitions/{id}"));
+        };
+        for (id, batches) in [(0, &[2, 2, 2][..]), (1, &[2])] {
+            let segment = Segment::new(id, 0, batches);
+            let manifest = Segment::new(id, 0, &[]).manifest_with_mark_at(0);
+            scratch.write_file(&format!("partitions/{id}/manifest"), &manifest);
+            write(id, segment);
+        }
+        let mut follower = FollowProcess::start(scratch.path(), &["--from=start", range]);
+        follower.expect_offsets(0..4);
+        follower.expect_offsets(0..2);
+        follower.wait_for_two_polls();
+        follower.run_while_suspended(|| write(1, Segment::new(1, 0, &[2, 2, 2])));
+        follower.expect_offsets(2..4);
+        let status = until("it ends", || follower.child.try_wait().unwrap(), Option::is_some);
+        assert_eq!(status.and_then(|status| status.code()), Some(0), "{range}");
+    }
+}

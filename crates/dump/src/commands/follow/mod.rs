@@ -64,8 +64,8 @@ impl StartFrom {
     }
 }
 
-/// Prints new batches until a signal arrives, the output is closed, or the limit of `rows` is
-/// reached.
+/// Prints new batches until a signal arrives, the output is closed, the limit is reached, or no
+/// partition can get another selected message.
 pub(crate) fn run(session: &mut Session, args: &FollowArgs) -> Result<(), Failure> {
     let FollowArgs { path: ref dir, ref topics, from, .. } = *args;
     let selection = Selection { last_messages_count: args.tail, ..args.select.resolve(session)? };
@@ -138,6 +138,9 @@ pub(crate) fn run(session: &mut Session, args: &FollowArgs) -> Result<(), Failur
         let selected = by_incarnation(tails.values_mut().filter(is_selected));
         has_advanced |= journals.print_records_and_check_for_more(session, selected, &mut rows)?;
         session.out.flush()?;
+        if !tails.is_empty() && tails.values().all(|tail| tail.has_passed(&rows.selection)) {
+            break;
+        }
         if !has_advanced && !is_done(&rows) {
             sleep_unless_stdout_closes(
                 (began.elapsed() * WAIT_TO_WORK_TIME_RATIO)

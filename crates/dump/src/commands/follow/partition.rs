@@ -55,6 +55,8 @@ struct PrintProgress {
     next_offset: u64,
     /// The messages below this offset are deleted.
     visible_start: u64,
+    /// Every later batch has at least this timestamp.
+    min_timestamp: u64,
     gap_detector: OffsetGapDetector,
 }
 
@@ -70,7 +72,13 @@ impl PrintProgress {
         let next_offset = offsets.start;
         coverage.expect_offsets(offsets);
         let visible_start = selection.visible_start();
-        PrintProgress { partition, next_offset, visible_start, gap_detector: coverage }
+        PrintProgress {
+            partition,
+            next_offset,
+            visible_start,
+            min_timestamp: 0,
+            gap_detector: coverage,
+        }
     }
 
     fn print(
@@ -89,6 +97,8 @@ impl PrintProgress {
             rows.print(session, at, batch)?;
         }
         self.next_offset = self.next_offset.max(end);
+        self.min_timestamp =
+            self.min_timestamp.max(self.gap_detector.monotonic_time(header).unwrap_or(0));
         Ok(())
     }
 
@@ -193,6 +203,12 @@ impl FollowedPartition {
 
     pub(super) fn next_offset(&self) -> u64 {
         self.progress.next_offset
+    }
+
+    /// Whether the partition has passed the end of the selected offsets or times.
+    pub(super) fn has_passed(&self, selection: &Selection) -> bool {
+        self.next_offset() >= selection.offsets.end
+            || self.progress.min_timestamp >= selection.timestamps.end
     }
 
     /// Leaves out the offsets before `offset`, which the user did not request.
