@@ -270,3 +270,19 @@ fn hex_names_the_start_in_a_manifest() {
     assert_eq!(crate::hex::fields_named(&document, "visible_start")[0]["value"], "7");
     assert_eq!(crate::hex::fields_named(&document, "log_start")[0]["value"], "0");
 }
+
+#[test]
+fn a_partition_whose_messages_were_all_deleted_gets_a_notice() {
+    for start in [17, 18, 30] {
+        let (_scratch, dir) = partition(start);
+        for command in
+            ["show", "show --reverse", "show --tail 3", "show --time 1971-01-01", "extract"]
+        {
+            let err = run(command, &dir, 0).err;
+            assert_eq!(err.contains("all 18 were deleted"), start > 17, "{command}: {err}");
+        }
+    }
+    let scratch = ScratchDir::new();
+    Segment::new(0, 7, &[]).write(&scratch, ".");
+    assert!(run("show", scratch.path(), 0).err.contains("all 7 were deleted"));
+}

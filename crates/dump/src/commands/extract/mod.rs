@@ -10,13 +10,14 @@ use std::path::{Path, PathBuf};
 use corelog_format::{Batch, segment_file_name};
 
 use crate::commands::extract::args::{ExtractArgs, ExtractFormat};
-use crate::commands::show::last_messages::visit_oldest_first;
+use crate::commands::show::last_messages::visit_selection;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::destination;
 use crate::output::rows::{self, PayloadEncoding, RowFormat};
 use crate::output::style::Style;
 use crate::scan::partial_batch;
 use crate::scan::select::Selection;
+use crate::scan::visit::Order;
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
@@ -60,7 +61,7 @@ fn copy_batches(
 ) -> Result<(), Failure> {
     let mut previous = None;
     let mut gaps = 0u64;
-    visit_oldest_first(session, partitions, selection, &mut |session, at, batch| {
+    visit_selection(session, partitions, selection, Order::Forwards, &mut |session, at, batch| {
         let mut write = |batch: Batch<'_>| {
             let header = batch.header();
             if previous.replace(*header).is_some_and(|it| !export::are_consecutive(&it, header)) {
@@ -97,7 +98,7 @@ fn write_messages_as_ndjson(
 ) -> Result<(), Failure> {
     let mut line = Vec::new();
     let format = RowFormat { ndjson: true, payload_encoding: payload, ..RowFormat::default() };
-    visit_oldest_first(session, partitions, selection, &mut |session, at, batch| {
+    visit_selection(session, partitions, selection, Order::Forwards, &mut |session, at, batch| {
         let header = batch.header();
         for frame in selection.messages(&batch, at.start_offset) {
             line.clear();

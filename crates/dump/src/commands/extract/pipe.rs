@@ -6,9 +6,10 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{ChildStdin, Command, ExitStatus, Stdio};
 
 use crate::commands::extract::args::PayloadFraming;
-use crate::commands::show::last_messages::visit_oldest_first;
+use crate::commands::show::last_messages::visit_selection;
 use crate::failure::Failure;
 use crate::scan::select::Selection;
+use crate::scan::visit::Order;
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
@@ -36,20 +37,21 @@ pub(super) fn pipe_payloads(
         return Err(failed("write to the command", io::Error::other("no pipe")));
     };
     let mut command_stdin = Some(BufWriter::with_capacity(1 << 16, stdin));
-    let walked = visit_oldest_first(session, partitions, selection, &mut |_, at, batch| {
-        for frame in selection.messages(&batch, at.start_offset) {
-            let Some(pipe) = &mut command_stdin else { return Ok(Flow::Stop) };
-            match write_payload(pipe, frame.payload(), framing) {
-                Ok(()) => {}
-                // The command has closed its input.
-                Err(error) if error.kind() == ErrorKind::BrokenPipe => {
-                    close_broken_pipe(&mut command_stdin)
+    let walked =
+        visit_selection(session, partitions, selection, Order::Forwards, &mut |_, at, batch| {
+            for frame in selection.messages(&batch, at.start_offset) {
+                let Some(pipe) = &mut command_stdin else { return Ok(Flow::Stop) };
+                match write_payload(pipe, frame.payload(), framing) {
+                    Ok(()) => {}
+                    // The command has closed its input.
+                    Err(error) if error.kind() == ErrorKind::BrokenPipe => {
+                        close_broken_pipe(&mut command_stdin)
+                    }
+                    Err(error) => return Err(failed("write to the command", error)),
                 }
-                Err(error) => return Err(failed("write to the command", error)),
             }
-        }
-        Ok(Flow::Continue)
-    });
+            Ok(Flow::Continue)
+        });
     let flushed = match command_stdin.take().map(|mut pipe| pipe.flush()) {
         Some(Err(error)) if error.kind() != ErrorKind::BrokenPipe => {
             Err(failed("write to the command", error))

@@ -23,11 +23,12 @@ use self::args::FollowArgs;
 use self::journals::{FollowedJournals, FollowedPartitionsByIncarnation};
 use self::partition::FollowedPartition;
 use crate::commands::show::RowPrinter;
-use crate::commands::show::last_messages::visit_oldest_first;
+use crate::commands::show::last_messages::visit_selection;
 use crate::commands::topic_args::report_discovery_problems;
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::offset_parsing;
 use crate::scan::select::Selection;
+use crate::scan::visit::Order;
 use crate::session::Session;
 use crate::source::discover::{AcceptedInputs, Partition};
 
@@ -214,9 +215,13 @@ fn print_last_messages(
     }
     let ends = tails.iter().map(|(dir, tail)| (dir.clone(), tail.next_offset())).collect();
     let selection = Selection { partition_end_offsets: Arc::new(ends), ..rows.selection.clone() };
-    visit_oldest_first(session, &partitions, &selection, &mut |session, at, batch| {
-        rows.print(session, at, &batch)
-    })?;
+    visit_selection(
+        session,
+        &partitions,
+        &selection,
+        Order::Forwards,
+        &mut |session, at, batch| rows.print(session, at, &batch),
+    )?;
     // Free the cached journal records, which were needed only to print the last messages.
     session.journal_cache.clear();
     Ok(())

@@ -15,13 +15,9 @@ use self::args::OffsetsArgs;
 use crate::commands::topic_args::report_discovery_problems;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::topic_names::TopicNames;
-use crate::scan::cursor::BatchCursor;
-use crate::scan::gap_detection::last_base_offset;
 use crate::scan::metadata_files::{self, TwoSlotRecord};
-use crate::scan::select::Selection;
 use crate::scan::tiered::local_manifest;
-use crate::scan::visible_start::visible_start;
-use crate::scan::visit::Order;
+use crate::scan::visible_start::retained_offsets;
 use crate::session::Session;
 use crate::source::discover::{AcceptedInputs, Partition};
 
@@ -71,7 +67,7 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
             if args.consumer_keys(&log).next().is_some() {
                 kinds.extend(args.consumer_keys(&log).map(|(kind, ..)| kind));
                 if number < partitions.len() {
-                    log.retained_offsets = read_retained_offset_range(session, partition)?;
+                    log.retained_offsets = retained_offsets(session, partition)?;
                 }
                 logs.push(log);
             }
@@ -195,24 +191,4 @@ fn read_stored_offsets(
         ))?;
     }
     Ok(Some(entries))
-}
-
-/// The offsets from the start of the log to its end.
-fn read_retained_offset_range(
-    session: &mut Session,
-    partition: &Partition,
-) -> Result<Range<u64>, Failure> {
-    let manifest = local_manifest(&partition.dir);
-    let start =
-        manifest.map(|it| it.log_start).or_else(|| partition.segments.first()?.offset_in_name);
-    let known =
-        manifest.map(|it| it.local.mark.next_offset).max(last_base_offset(partition)).unwrap_or(0);
-    let tail = Selection {
-        offsets: known..u64::MAX,
-        includes_deleted_messages: true,
-        ..Selection::everything()
-    };
-    let last = BatchCursor::new(partition, &tail, Order::Backwards, 1).next(session)?;
-    let end = last.map_or(known, |it| it.offsets().end);
-    Ok(start.unwrap_or(0).max(visible_start(partition).min(end))..end)
 }

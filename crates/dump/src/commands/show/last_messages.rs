@@ -16,6 +16,7 @@ use crate::output::render;
 use crate::output::topic_names::TopicNames;
 use crate::scan::merge_newest_first::visit_newest_first;
 use crate::scan::select::Selection;
+use crate::scan::visible_start::report_if_all_are_empty;
 use crate::scan::visit::{BatchLocation, OnBatch, Order, for_each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
@@ -29,18 +30,26 @@ const SPILL_TO_DISK_BYTES: usize = 8 << 20;
 /// file position and its first selected offset.
 type SpooledBatchTrailer = [[u8; 8]; 4];
 
-/// Visits the batches of `selection` in ascending order, and applies its `--tail`.
-pub(crate) fn visit_oldest_first(
+/// Visits the batches of `selection` in `order`, and applies its `--tail`.
+pub(crate) fn visit_selection(
     session: &mut Session,
     partitions: &[Partition],
     selection: &Selection,
+    order: Order,
     on: &mut OnBatch<'_>,
 ) -> Result<(), Failure> {
-    if let Some(count) = selection.last_messages_count {
-        return NewestBatches::collect(session, partitions, selection, count)?
-            .for_each_oldest_first(session, on);
+    let mut is_empty = true;
+    let on: &mut OnBatch<'_> = &mut |session, at, batch| {
+        is_empty &= batch.header().end_offset().is_some_and(|end| end <= at.start_offset);
+        on(session, at, batch)
+    };
+    match (selection.last_messages_count, order) {
+        (Some(count), _) => NewestBatches::collect(session, partitions, selection, count)?
+            .for_each_oldest_first(session, on)?,
+        (None, Order::Forwards) => for_each_batch(session, partitions, selection, order, on)?,
+        (None, Order::Backwards) => visit_newest_first(session, partitions, selection, on)?,
     }
-    for_each_batch(session, partitions, selection, Order::Forwards, on)
+    if is_empty { report_if_all_are_empty(session, partitions) } else { Ok(()) }
 }
 
 /// Copies of the batches that hold the newest messages.

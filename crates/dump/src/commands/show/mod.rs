@@ -7,14 +7,13 @@ use corelog_format::{Batch, Frame};
 use regex::bytes::Regex;
 
 use self::args::{RowFormatArgs, ShowArgs};
-use self::last_messages::visit_oldest_first;
+use self::last_messages::visit_selection;
 use crate::failure::Failure;
 use crate::output::json::ListWriter;
 use crate::output::render;
 use crate::output::rows::{self, RowFormat};
-use crate::scan::merge_newest_first::visit_newest_first;
 use crate::scan::select::Selection;
-use crate::scan::visit::{BatchLocation, OnBatch, Order};
+use crate::scan::visit::{BatchLocation, Order};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
@@ -50,11 +49,9 @@ pub(crate) fn run(session: &mut Session, args: &ShowArgs) -> Result<(), Failure>
     rows.format.show_partition =
         partitions.len() > 1 || partitions.iter().any(Partition::has_export);
     if rows.rows_remaining > 0 {
-        let on: &mut OnBatch<'_> = &mut |session, at, batch| rows.print(session, at, &batch);
-        match order {
-            Order::Forwards => visit_oldest_first(session, partitions, &selection, on)?,
-            Order::Backwards => visit_newest_first(session, partitions, &selection, on)?,
-        }
+        visit_selection(session, partitions, &selection, order, &mut |session, at, batch| {
+            rows.print(session, at, &batch)
+        })?;
     }
     Ok(rows.json_list.end(&mut session.out)?)
 }
