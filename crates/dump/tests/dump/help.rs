@@ -3,7 +3,7 @@
 
 use corelog_testkit::command_line::{self, Help};
 
-use crate::support::{dump, dump_command};
+use crate::support::{ScratchDir, dump, dump_command};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_corelog-dump");
 
@@ -88,5 +88,28 @@ fn the_help_omits_global_options_that_a_command_ignores_but_still_accepts() {
     assert!(!lists("index check", "--wide") && !lists("schema", "--direct"));
     for args in [["--direct", "schema", "ls"], ["schema", "ls", "--direct"]] {
         assert!(dump(args).expect_exit(0).err.contains("warning: --direct"), "{args:?}");
+    }
+}
+
+#[test]
+fn bash_completes_the_values_of_options_and_file_names_only_for_paths() {
+    let script = dump(["completions", "bash"]).expect_exit(0).out;
+    for (command, option, values) in [
+        ("follow", "--from", "start end"),
+        ("stats", "--time", "today yesterday"),
+        ("show", "--payload", "text hex base64 none"),
+        ("ls", "--color", "auto always never"),
+        ("verify", "--level", "layout batch full"),
+        ("show", "--topic", ""),
+        ("extract", "--output", "file"),
+    ] {
+        let scratch = ScratchDir::new();
+        let call = format!("COMP_WORDS=(corelog-dump {command} {option} ''); COMP_CWORD=3");
+        let call =
+            format!("{call}; _corelog_dump corelog-dump '' {option}; echo ${{COMPREPLY[*]}}");
+        scratch.write_file("file", (script.clone() + &call).as_bytes());
+        let mut bash = std::process::Command::new("bash");
+        let output = bash.arg("file").current_dir(scratch.path()).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), values, "{option}: {output:?}");
     }
 }

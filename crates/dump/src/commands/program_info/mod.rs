@@ -5,6 +5,7 @@ pub(crate) mod args;
 
 use std::io::Write;
 
+use clap::{Arg, Command, ValueHint};
 use corelog_cli::completions::{self, Shell};
 use corelog_cli::manual;
 use serde_json::{Value, json};
@@ -96,7 +97,24 @@ pub(crate) fn print_schema(session: &mut Session, output: JsonOutputKind) -> Res
 }
 
 pub(crate) fn print_completions(session: &mut Session, shell: Shell) -> Result<(), Failure> {
-    Ok(session.out.write_all(completions::script(program(), shell).as_bytes())?)
+    let script = completions::script(with_suggested_values(program()), shell);
+    Ok(session.out.write_all(script.as_bytes())?)
+}
+
+/// Suggests the keywords of the options that also take other values, and file names only for paths.
+fn with_suggested_values(command: Command) -> Command {
+    let suggest = |arg: Arg| match arg.get_long() {
+        Some("from") => arg.value_parser(["start", "end"]),
+        Some("time") => arg.value_parser(["today", "yesterday"]),
+        Some("pipe") => arg.value_hint(ValueHint::CommandString),
+        Some(_)
+            if arg.get_action().takes_values() && arg.get_value_hint() == ValueHint::Unknown =>
+        {
+            arg.value_hint(ValueHint::Other)
+        }
+        _ => arg,
+    };
+    command.mut_args(suggest).mut_subcommands(with_suggested_values)
 }
 
 /// Prints the manual page of the program, or of the command that these words name.
