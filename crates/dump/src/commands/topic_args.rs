@@ -109,9 +109,8 @@ impl TopicArgs {
                     .intersection(&lost)
                 {
                     found.missing_data_messages.push(format!(
-                        "{}: missing, with any messages in it; restore it, or accept its loss with \
-                         `corelog-broker losses`",
-                        EscapedPath(path)
+                        "{}: missing{}, with any messages in it; restore it, or accept its loss with \
+                         `corelog-broker losses`", EscapedPath(path), TopicNames::in_parentheses(now.names_of(path).as_deref())
                     ));
                 }
             }

@@ -15,6 +15,13 @@ pub(crate) struct TopicNames {
     pub(crate) groups: BTreeMap<u32, String>,
 }
 
+impl TopicNames {
+    /// Returns ` (stream/topic)`, or nothing if the names are unknown.
+    pub(crate) fn in_parentheses(names: Option<&TopicNames>) -> String {
+        names.map(|names| format!(" ({names})")).unwrap_or_default()
+    }
+}
+
 /// `stream/topic`. A name that is not one plain word is quoted and escaped.
 impl fmt::Display for TopicNames {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -182,3 +182,17 @@ fn journal_messages_include_their_stream_and_topic_names() {
     let last = rows.iter().find(|row| row["payload"] == "111").unwrap();
     assert!(last["stream_name"] == "lab" && last["topic_name"] == "orders", "{last}");
 }
+
+#[test]
+fn verify_and_repair_name_the_topic_of_a_damaged_or_missing_partition() {
+    let (scratch, engine) = populated_engine(false);
+    engine.close_blocking().unwrap();
+    scratch.write_file(&format!("streams/1/topics/0/partitions/1/{:020}.log", 0), &[1; 400]);
+    for command in ["verify", "verify --stream lab", "repair"] {
+        let out = run_dump_on(&scratch, command).expect_exit(1).out;
+        assert!(out.matches("lab/runs").count() == 1 && !out.contains("orders"), "{out}");
+    }
+    fs::remove_dir_all(scratch.path().join("streams/0/topics/0/partitions/1")).unwrap();
+    assert!(run_dump_on(&scratch, "verify").out.contains("missing or empty (shop/orders)"));
+    assert!(run_dump_on(&scratch, "verify --stream shop").err.contains("missing (shop/orders)"));
+}

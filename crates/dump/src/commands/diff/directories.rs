@@ -227,7 +227,7 @@ impl PartitionPairReport<'_> {
     }
 
     fn print(&self, session: &mut Session) -> Result<(), Failure> {
-        let names = self.names.map(|names| format!(" ({names})")).unwrap_or_default();
+        let names = TopicNames::in_parentheses(self.names);
         let subject = format!("{}{names}", EscapedPath(Path::new(&self.path)));
         let mut print = |details: String| match self.path.is_empty() {
             true => writeln!(session.out, "{details}"),

@@ -27,15 +27,17 @@ mod tests;
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use corelog_format::names;
 use corelog_format::{gap_file_name, index_file_name, segment_file_name};
 use serde_json::{Value, json};
 
-use crate::commands::topic_args::report_discovery_problems;
+use crate::commands::topic_args::{add_names_from_catalogs, report_discovery_problems};
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::json::{self, ListWriter};
+use crate::output::json::ListWriter;
+use crate::output::topic_names::TopicNames;
 use crate::scan::durable_mark::{DurableState, ManifestProblem};
 use crate::scan::metadata_files::{self, IncompleteBackup};
 use crate::scan::tiered::TieringState;
@@ -58,6 +60,7 @@ pub(crate) struct RepairOptions {
 #[derive(Debug)]
 struct PartitionRepairReport {
     dir: PathBuf,
+    names: Option<Arc<TopicNames>>,
     plan: RepairPlan,
     /// The paths of the quarantined files. `None` if nothing was changed.
     quarantined: Option<Vec<PathBuf>>,
@@ -110,7 +113,8 @@ fn find_repairable_partitions(
     session: &mut Session,
     paths: &[PathBuf],
 ) -> Result<Vec<Partition>, Failure> {
-    let found = discover::discover_accepted_inputs(paths, AcceptedInputs::PlainFileSegments);
+    let mut found = discover::discover_accepted_inputs(paths, AcceptedInputs::PlainFileSegments);
+    add_names_from_catalogs(&mut found);
     let mut refused = BTreeSet::from_iter(
         found.data_dirs.iter().filter_map(|it| IncompleteBackup::detect_in(it)),
     );
@@ -181,6 +185,7 @@ fn repair_partition(
     };
     Ok(RepairOutcome::Finished(Box::new(PartitionRepairReport {
         dir: partition.dir.clone(),
+        names: partition.names.clone(),
         plan,
         quarantined,
     })))
@@ -274,7 +279,9 @@ impl std::fmt::Display for PartitionRepairReport {
             (None, None) => "needs repair; run with --apply to make these changes",
             (None, Some(_)) => "repaired",
         };
-        writeln!(f, "{dir}: {state}")?;
+        let is_damaged = self.plan.deferral.is_some() || !self.plan.is_empty();
+        let names = TopicNames::in_parentheses(self.names.as_deref().filter(|_| is_damaged));
+        writeln!(f, "{dir}{names}: {state}")?;
         for line in self.plan.describe_steps() {
             writeln!(f, "    {line}")?;
         }

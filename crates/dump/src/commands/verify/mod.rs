@@ -24,9 +24,10 @@ use self::report::SegmentReport;
 use self::segment_report::segment_report;
 use self::summary::VerifySummary;
 use crate::commands::journal;
-use crate::commands::topic_args::report_discovery_problems;
+use crate::commands::topic_args::{add_names_from_catalogs, report_discovery_problems};
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json;
+use crate::output::line_wrap::WrappedLine;
 use crate::scan::durable_mark::{DurableState, ManifestProblem, report_manifest_problem};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::directory::Journals;
@@ -79,7 +80,9 @@ fn discover_selected(VerifyArgs { paths, topics, .. }: &VerifyArgs) -> Discovery
     // `discover_partitions` also looks for missing files. That is needed only for directories other
     // than data directories, because `verify` itself lists the files that a data directory lacks.
     if topics.selects_all() && paths.iter().all(|it| !it.is_dir() || discover::is_data_dir(it)) {
-        return discover::discover(paths);
+        let mut found = discover::discover(paths);
+        add_names_from_catalogs(&mut found);
+        return found;
     }
     let mut found = topics.discover_partitions(paths, AcceptedInputs::SegmentsFromAnySource);
     if !topics.selects_all() {
@@ -128,13 +131,14 @@ pub(crate) fn run(session: &mut Session, args: &VerifyArgs) -> Result<(), Failur
         &mut |session, reports, partition_info| {
             summary.add(&reports, &partition_info);
             data_dirs.extend(partition_info.data_dir());
-            if partition_info.is_damaged() {
+            if partition_info.is_damaged_with(&reports) {
                 session.record_damage();
+                if let Some(names) = partition_info.names.as_ref().filter(|_| !args.json) {
+                    let subject = format!("damaged   {}", EscapedPath(&partition_info.path));
+                    writeln!(session.out, "{}", WrappedLine(subject, names.to_string()))?;
+                }
             }
             for report in &reports {
-                if report.verdict != Verdict::Clean {
-                    session.record_damage();
-                }
                 if args.json {
                     write!(session.out, "{separator}")?;
                     separator = ",\n";
@@ -370,10 +374,8 @@ fn finish_partition(
     }
     let is_clean = matches!(work.manifest_result(), Ok((_, None)))
         && failures.is_empty()
-        && !partition_info.is_damaged()
-        && reports
-            .iter()
-            .all(|report| report.verdict == Verdict::Clean && !report.index.is_faulty());
+        && !partition_info.is_damaged_with(&reports)
+        && !reports.iter().any(|report| report.index.is_faulty());
     let has_manifest = work.durable_state().has_manifest();
     if !is_clean && watcher.was_created_purged_or_deleted(work.partition, has_manifest) {
         return session.print_diagnostic(format_args!(
@@ -414,9 +416,7 @@ fn verify_work_item<'w>(
     match *item {
         WorkItem::Metadata(work) => {
             work.manifest_result();
-            let Partition { dir, id, ignored_entry_messages: ignored, .. } = work.partition;
-            let partition_info = PartitionReport::read(dir.clone(), *id, ignored.clone());
-            WorkResult::Metadata(work, Box::new(partition_info))
+            WorkResult::Metadata(work, Box::new(PartitionReport::read(work.partition)))
         }
         WorkItem::Segment(work, segment) => {
             let report =

@@ -3,6 +3,7 @@
 use std::fmt::{self, Display};
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use corelog_format::{Manifest, OffsetFileError};
 use serde::Serialize;
@@ -14,6 +15,7 @@ use crate::commands::verify::continuity::{
 use crate::commands::verify::report::SegmentReport;
 use crate::failure::EscapedPath;
 use crate::output::line_wrap::WrappedLine;
+use crate::output::topic_names::TopicNames;
 use crate::scan::durable_mark::DurableState;
 use crate::scan::gap_detection::AcceptedLosses;
 use crate::scan::journal::backlog::{Backlog, RecordSummary};
@@ -21,6 +23,8 @@ use crate::scan::metadata_files::{
     self, DataDirFiles, IggyConsumerOffsets, SlotState, StoredOffsets, TwoSlotRecord,
 };
 use crate::scan::tiered::TieringState;
+use crate::scan::walk::Verdict;
+use crate::source::discover::Partition;
 
 /// The maximum number of offset gaps, overlaps, ignored directory entries and findings that are
 /// listed.
@@ -43,7 +47,8 @@ impl OffsetRange {
 /// The report on a partition.
 #[derive(Debug)]
 pub(crate) struct PartitionReport {
-    path: PathBuf,
+    pub(super) path: PathBuf,
+    pub(super) names: Option<Arc<TopicNames>>,
     id: Option<u64>,
     manifest: TwoSlotRecord<Manifest>,
     consumer_offsets: StoredOffsets,
@@ -68,9 +73,9 @@ pub(crate) struct PartitionReport {
 }
 
 impl PartitionReport {
-    /// Creates the report by reading the manifest and the consumer offsets in the directory at
-    /// `path`.
-    pub(crate) fn read(path: PathBuf, id: Option<u64>, ignored: Vec<String>) -> PartitionReport {
+    /// Creates the report by reading the manifest and the consumer offsets of `partition`.
+    pub(crate) fn read(partition: &Partition) -> PartitionReport {
+        let path = partition.dir.clone();
         let manifest = metadata_files::read_manifest(&path);
         let incarnation = manifest.value().map(|manifest| manifest.incarnation);
         PartitionReport {
@@ -78,8 +83,9 @@ impl PartitionReport {
             consumer_offsets: metadata_files::read_stored_offsets(&path, incarnation),
             iggy_consumer_offsets: metadata_files::read_iggy_consumer_offsets(&path),
             path,
-            id,
-            ignored_dir_entries: ignored,
+            names: partition.names.clone(),
+            id: partition.id,
+            ignored_dir_entries: partition.ignored_entry_messages.clone(),
             offset_gaps: Vec::new(),
             accepted_losses: Vec::new(),
             overlaps: Vec::new(),
@@ -105,10 +111,11 @@ impl PartitionReport {
         }
     }
 
-    /// True if a manifest, stored offsets or journaled batches are lost. A torn manifest slot alone
-    /// loses nothing.
-    pub(crate) fn is_damaged(&self) -> bool {
-        !self.lost_in_journal.is_empty()
+    /// True if one of the partition's `segments` is damaged, or if a manifest, stored offsets or
+    /// journaled batches are lost. A torn manifest slot alone loses nothing.
+    pub(crate) fn is_damaged_with(&self, segments: &[SegmentReport]) -> bool {
+        segments.iter().any(|it| it.verdict != Verdict::Clean)
+            || !self.lost_in_journal.is_empty()
             || self.non_damage_findings.iter().any(|(what, _)| match *what {
                 "manifest_damaged" => self.manifest.is_unrecoverable(),
                 "tier_manifest_damaged" => true,

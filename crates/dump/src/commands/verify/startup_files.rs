@@ -18,9 +18,11 @@ use serde::Serialize;
 
 use super::verdicts::verdicts;
 use crate::failure::{EscapedPath, Failure};
+use crate::output::topic_names::TopicNames;
 use crate::scan::catalog::{self, Catalog};
 use crate::scan::journal::file::Journal;
 use crate::scan::metadata_files::{self, DataDirFiles, is_partition_dir_lost};
+use crate::scan::topics::Topics;
 use crate::scan::walk::Verdict;
 use crate::session::Session;
 
@@ -158,9 +160,17 @@ pub(super) fn check_startup_files(
             let remedy = "put back the current one, or on a single node run `corelog-broker rebuild-catalog`";
             fault(CATALOG_FILE, &format!("is older than the journals; {remedy}"));
         }
+        let topics = Topics::read(&catalog_path);
         for dir in now.expected_partition_dirs().filter(|dir| lost.contains(dir)) {
             let remedy = "mount or restore it, or accept its loss with `corelog-broker losses`";
-            fault(&dir, &format!("is missing or empty; {remedy}"));
+            let names = topics.as_ref().ok().and_then(|it| it.names_of(&data_dir.path.join(&dir)));
+            fault(
+                &dir,
+                &format!(
+                    "is missing or empty{}; {remedy}",
+                    TopicNames::in_parentheses(names.as_deref())
+                ),
+            );
         }
     }
     for StartupFileCheck { file, bytes_max, validate_contents: check, remedy } in STARTUP_FILES {

@@ -8,7 +8,6 @@ use super::partition_report::PartitionReport;
 use super::report::SegmentReport;
 use crate::output::line_wrap::WrappedLine;
 use crate::output::units::PluralizedCount;
-use crate::scan::walk::Verdict;
 use crate::session::Session;
 
 #[derive(Default, Serialize)]
@@ -28,8 +27,7 @@ impl VerifySummary {
         self.segments += reports.len() as u64;
         self.messages += reports.iter().map(|it| it.messages).sum::<u64>();
         self.messages += partition.backlog.as_ref().map_or(0, |(_, it)| it.messages);
-        let has_faults = reports.iter().any(|it| it.verdict != Verdict::Clean);
-        self.damaged_partitions += u64::from(has_faults || partition.is_damaged());
+        self.damaged_partitions += u64::from(partition.is_damaged_with(reports));
         self.accepted_losses += partition.accepted_losses.len() as u64;
         let evicted =
             partition.bucket_only_offsets.end.saturating_sub(partition.bucket_only_offsets.start);
