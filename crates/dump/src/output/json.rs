@@ -2,10 +2,18 @@
 
 use std::fmt::{self, Display};
 use std::io::{self, Write};
+use std::path::Path;
 
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
+use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
+
+/// The version of the JSON formats.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct SchemaVersion(#[schemars(extend("const" = SCHEMA_VERSION.0))] u8);
+
+pub(crate) const SCHEMA_VERSION: SchemaVersion = SchemaVersion(1);
 
 /// The writer that receives output.
 pub(crate) type DynWriter<'w> = &'w mut dyn Write;
@@ -51,9 +59,22 @@ impl ListWriter {
     /// Opens the document and its list `name`, if `is_json`.
     pub(crate) fn begin(out: DynWriter<'_>, is_json: bool, name: &str) -> io::Result<ListWriter> {
         if is_json {
-            write!(out, "{{\"schema\":1,\"{name}\":[")?;
+            write!(out, "{{\"schema\":{},\"{name}\":[", SCHEMA_VERSION.0)?;
         }
         Ok(ListWriter { separator: is_json.then_some("\n") })
+    }
+
+    /// Opens a document that has the members of `head`, and then the list `name`.
+    pub(crate) fn begin_after(
+        out: DynWriter<'_>,
+        head: &impl Serialize,
+        name: &str,
+    ) -> io::Result<ListWriter> {
+        let mut object = Vec::new();
+        write(&mut object, head)?;
+        out.write_all(object.strip_suffix(b"}").expect("the head is an object"))?;
+        write!(out, ",\"{name}\":[")?;
+        Ok(ListWriter { separator: Some("\n") })
     }
 
     /// Writes the separator that precedes an item.
@@ -123,14 +144,33 @@ pub(crate) fn write_line(
     out.write_all(b"\n")
 }
 
-/// Serialises a value's `Display` text as a string, such as a number too wide for JSON readers.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SerializeViaDisplay<T>(pub(crate) T);
+/// A checksum or a number that is too wide for JSON readers, as a decimal string.
+#[derive(Debug, Clone, PartialEq, Eq, JsonSchema)]
+#[schemars(inline)]
+pub(crate) struct Decimal<T>(#[schemars(with = "String", pattern("^-?[0-9]+$"))] pub(crate) T);
 
-impl<T: Display> Serialize for SerializeViaDisplay<T> {
+impl<T: Display> Serialize for Decimal<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(&self.0)
     }
+}
+
+/// Displays a unit variant under its name in JSON.
+pub(crate) struct JsonName<T>(pub(crate) T);
+
+impl<T: Serialize> Display for JsonName<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.serialize(f)
+    }
+}
+
+/// Serialises a path, with U+FFFD for bytes that are not UTF-8.
+pub(crate) fn lossy_path<S: Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&path.to_string_lossy())
+}
+
+pub(crate) fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// Serialises the items of the iterator that the closure returns, one at a time.
@@ -143,7 +183,10 @@ impl<F: Fn() -> I, I: Iterator<Item: Serialize>> Serialize for LazyJsonArray<F> 
 }
 
 /// Bytes as lower-case hex.
-pub(crate) struct Hex<'a>(pub(crate) &'a [u8]);
+#[derive(JsonSchema)]
+pub(crate) struct Hex<'a>(
+    #[schemars(with = "String", pattern("^([0-9a-f][0-9a-f])*$"))] pub(crate) &'a [u8],
+);
 
 impl Display for Hex<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -167,7 +210,9 @@ impl Serialize for Hex<'_> {
 }
 
 /// Bytes as base64, with padding. In JSON it needs [`write()`], which does not search it for characters to escape.
-pub(crate) struct Base64<'a>(pub(crate) &'a [u8]);
+#[derive(JsonSchema)]
+#[schemars(description = "Bytes as base64, with padding.")]
+pub(crate) struct Base64<'a>(#[schemars(with = "String")] pub(crate) &'a [u8]);
 
 impl Display for Base64<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -212,7 +257,7 @@ mod tests {
     fn objects_keep_their_key_order_and_nest() {
         let list = json!(["x\"\n", Hex(&[0, 0xAB])]);
         assert_eq!(
-            to_json(json!({"z": 1, "b": null, "c": list, "d": SerializeViaDisplay(u128::MAX)})),
+            to_json(json!({"z": 1, "b": null, "c": list, "d": Decimal(u128::MAX)})),
             r#"{"z":1,"b":null,"c":["x\"\n","00ab"],"d":"340282366920938463463374607431768211455"}"#
         );
         assert_eq!(to_json(LazyJsonArray(|| 1..4)), "[1,2,3]");

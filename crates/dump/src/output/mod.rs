@@ -3,6 +3,7 @@
 pub(crate) mod annotate;
 pub(crate) mod destination;
 pub(crate) mod excerpt;
+pub(crate) mod finding;
 pub(crate) mod json;
 pub(crate) mod line_wrap;
 pub(crate) mod progress;

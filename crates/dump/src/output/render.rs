@@ -5,82 +5,39 @@
 
 use std::fmt::{self, Display};
 
-use corelog_format::{
-    BatchHeader, Consumer, ConsumerKind, FormatError, Frame, HeaderValue, Identifier, Partitioning,
-    PollingKind, PollingStrategy, UserHeaders,
-};
-use serde::Serialize;
-use serde_json::{Value, json};
+use corelog_format::{BATCH_BYTES_MAX, BatchHeader, Frame, HeaderValue, UserHeaders};
+use schemars::JsonSchema;
+use serde::{Serialize, Serializer};
 
-use crate::output::json::{Hex, JsonFloat, LazyJsonArray, SerializeViaDisplay};
-
-/// `{"kind": "numeric" | "string", "value": ..}`
-pub(crate) fn identifier_json(id: &Identifier<'_>) -> Value {
-    match id {
-        Identifier::Numeric(value) => json!({"kind": "numeric", "value": value}),
-        Identifier::String(value) => json!({"kind": "string", "value": value.as_str()}),
-    }
-}
-
-/// `{"kind": "consumer" | "consumer_group", "id": identifier}`
-pub(crate) fn consumer_json(consumer: &Consumer<'_>) -> Value {
-    let kind = match consumer.kind {
-        ConsumerKind::Consumer => "consumer",
-        ConsumerKind::ConsumerGroup => "consumer_group",
-    };
-    json!({"kind": kind, "id": identifier_json(&consumer.id)})
-}
-
-/// `{"kind": "balanced"}`, or `"partition_id"` or `"messages_key"` with a value.
-pub(crate) fn partitioning_json(partitioning: &Partitioning<'_>) -> Value {
-    match partitioning {
-        Partitioning::Balanced => json!({"kind": "balanced"}),
-        Partitioning::PartitionId(id) => json!({"kind": "partition_id", "value": id}),
-        Partitioning::MessagesKey(key) => {
-            json!({"kind": "messages_key", "value": Hex(key.as_bytes())})
-        }
-    }
-}
-
-/// `{"kind": "offset" | "timestamp" | "first" | "last" | "next", "value": u64}`
-pub(crate) fn polling_strategy_json(strategy: PollingStrategy) -> Value {
-    let kind = match strategy.kind {
-        PollingKind::Offset => "offset",
-        PollingKind::Timestamp => "timestamp",
-        PollingKind::First => "first",
-        PollingKind::Last => "last",
-        PollingKind::Next => "next",
-    };
-    json!({"kind": kind, "value": strategy.value})
-}
+use crate::output::annotate::BATCH_BYTES_MIN;
+use crate::output::json::{Decimal, Hex, JsonFloat};
 
 /// One entry in a list of user headers or options.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
-enum UserHeaderEntry<'a> {
+pub(crate) enum UserHeaderEntry<'a> {
     Pair {
         key: UserHeaderKey<'a>,
         #[serde(flatten)]
         value: TypedHeaderValue<'a>,
     },
-    Malformed {
-        error: SerializeViaDisplay<FormatError>,
-        block: Hex<'a>,
-    },
+    /// The rest of the block breaks the structure.
+    Malformed { error: String, block: Hex<'a> },
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
-enum UserHeaderKey<'a> {
+pub(crate) enum UserHeaderKey<'a> {
     String(&'a str),
     Other(TypedHeaderValue<'a>),
 }
 
-#[derive(Serialize)]
-struct TypedHeaderValue<'a> {
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct TypedHeaderValue<'a> {
     kind: &'static str,
     /// The numeric code, present only if the kind is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 16))]
     code: Option<u8>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<JsonScalar<'a>>,
@@ -89,7 +46,7 @@ struct TypedHeaderValue<'a> {
     invalid: Option<JsonScalar<'a>>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
 enum JsonScalar<'a> {
     Bytes(Hex<'a>),
@@ -97,9 +54,9 @@ enum JsonScalar<'a> {
     Bool(bool),
     Int(i64),
     Uint(u64),
-    WideInt(SerializeViaDisplay<i128>),
-    WideUint(SerializeViaDisplay<u128>),
-    Float(JsonFloat),
+    WideInt(Decimal<i128>),
+    WideUint(Decimal<u128>),
+    Float(#[schemars(with = "f64")] JsonFloat),
 }
 
 fn typed_value(header_value: HeaderValue<'_>) -> TypedHeaderValue<'_> {
@@ -117,8 +74,8 @@ fn typed_value(header_value: HeaderValue<'_>) -> TypedHeaderValue<'_> {
         HeaderValue::Uint16(value) => JsonScalar::Uint(value.into()),
         HeaderValue::Uint32(value) => JsonScalar::Uint(value.into()),
         HeaderValue::Uint64(value) => JsonScalar::Uint(value),
-        HeaderValue::Int128(value) => JsonScalar::WideInt(SerializeViaDisplay(value)),
-        HeaderValue::Uint128(value) => JsonScalar::WideUint(SerializeViaDisplay(value)),
+        HeaderValue::Int128(value) => JsonScalar::WideInt(Decimal(value)),
+        HeaderValue::Uint128(value) => JsonScalar::WideUint(Decimal(value)),
         HeaderValue::Float32(value) => JsonScalar::Float(JsonFloat(value.into())),
         HeaderValue::Float64(value) => JsonScalar::Float(JsonFloat(value)),
     });
@@ -133,41 +90,43 @@ fn typed_value(header_value: HeaderValue<'_>) -> TypedHeaderValue<'_> {
     }
 }
 
-/// Renders one header as `{"key", "kind", "value"}`.
-pub(crate) fn user_header_json<'a>(key: &'a str, value: HeaderValue<'a>) -> impl Serialize {
-    UserHeaderEntry::Pair { key: UserHeaderKey::String(key), value: typed_value(value) }
+impl<'a> UserHeaderEntry<'a> {
+    pub(crate) fn new(key: HeaderValue<'a>, value: HeaderValue<'a>) -> UserHeaderEntry<'a> {
+        let key = match key {
+            HeaderValue::String(key) => UserHeaderKey::String(key),
+            key => UserHeaderKey::Other(typed_value(key)),
+        };
+        UserHeaderEntry::Pair { key, value: typed_value(value) }
+    }
 }
 
 /// Renders the user headers of a stored message as a list. Nothing is omitted: a key that is not a
 /// string is rendered as a typed value, and a malformed block ends with
 /// `{"error": .., "block": hex}`.
-pub(crate) fn user_headers_json(headers: UserHeaders<'_>) -> impl Serialize {
-    LazyJsonArray(move || {
-        headers.untyped().map(move |pair| match pair {
-            Ok((HeaderValue::String(key), value)) => {
-                UserHeaderEntry::Pair { key: UserHeaderKey::String(key), value: typed_value(value) }
-            }
-            Ok((key, value)) => UserHeaderEntry::Pair {
-                key: UserHeaderKey::Other(typed_value(key)),
-                value: typed_value(value),
-            },
-            Err(error) => UserHeaderEntry::Malformed {
-                error: SerializeViaDisplay(error),
-                block: Hex(headers.bytes()),
-            },
-        })
-    })
+pub(crate) fn serialize_user_headers<S: Serializer>(
+    headers: &UserHeaders<'_>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(headers.untyped().map(|pair| match pair {
+        Ok((key, value)) => UserHeaderEntry::new(key, value),
+        Err(error) => {
+            UserHeaderEntry::Malformed { error: error.to_string(), block: Hex(headers.bytes()) }
+        }
+    }))
 }
 
 /// The fields of a batch header.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct BatchHeaderJson {
     partition_id: u64,
     base_offset: u64,
     base_timestamp: u64,
+    /// The producer's earliest timestamp, or 0 if it has set none.
     origin_timestamp: u64,
+    #[schemars(range(min = BATCH_BYTES_MIN, max = BATCH_BYTES_MAX))]
     batch_length: u64,
-    batch_checksum: SerializeViaDisplay<u64>,
+    batch_checksum: Decimal<u64>,
+    #[schemars(range(min = 1))]
     message_count: u32,
 }
 
@@ -179,31 +138,34 @@ impl From<&BatchHeader> for BatchHeaderJson {
             base_timestamp: header.base_timestamp,
             origin_timestamp: header.origin_timestamp,
             batch_length: header.batch_length,
-            batch_checksum: SerializeViaDisplay(header.batch_checksum),
+            batch_checksum: Decimal(header.batch_checksum),
             message_count: header.message_count,
         }
     }
 }
 
 /// The fields of a message, without its payload.
-pub(crate) fn message_json<'a>(
-    header: &BatchHeader,
-    frame: &Frame<'a>,
-) -> impl Serialize + use<'a> {
-    #[derive(Serialize)]
-    struct Message<H> {
-        id: SerializeViaDisplay<u128>,
-        offset: u64,
-        origin_timestamp: u64,
-        payload_length: usize,
-        user_headers: H,
-    }
-    Message {
-        id: SerializeViaDisplay(frame.id()),
-        offset: message_offset(header, frame),
-        origin_timestamp: origin_timestamp(header, frame),
-        payload_length: frame.payload().len(),
-        user_headers: user_headers_json(frame.user_headers()),
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct MessageJson<'a> {
+    id: Decimal<u128>,
+    offset: u64,
+    /// The producer's timestamp, or 0 if it has set none.
+    origin_timestamp: u64,
+    payload_length: usize,
+    #[serde(serialize_with = "serialize_user_headers")]
+    #[schemars(with = "Vec<UserHeaderEntry<'a>>")]
+    user_headers: UserHeaders<'a>,
+}
+
+impl<'a> MessageJson<'a> {
+    pub(crate) fn new(header: &BatchHeader, frame: &Frame<'a>) -> MessageJson<'a> {
+        MessageJson {
+            id: Decimal(frame.id()),
+            offset: message_offset(header, frame),
+            origin_timestamp: origin_timestamp(header, frame),
+            payload_length: frame.payload().len(),
+            user_headers: frame.user_headers(),
+        }
     }
 }
 

@@ -7,17 +7,16 @@ use std::io::{self, Write};
 use clap::ValueEnum;
 use corelog_format::{BatchHeader, Frame};
 use regex::bytes::Regex;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::output::excerpt::Excerpt;
-use crate::output::json::{self, Base64, DynWriter, Hex};
-use crate::output::render::{self, BatchHeaderJson, UserHeadersDisplay};
+use crate::output::json::{self, Base64, DynWriter, Hex, SCHEMA_VERSION, SchemaVersion};
+use crate::output::render::{self, BatchHeaderJson, MessageJson, UserHeadersDisplay};
 use crate::output::style::{Colour, Style};
 use crate::output::time::UtcTimestamp;
 use crate::output::topic_names::TopicNames;
 use crate::scan::visit::BatchLocation;
-
-const JSON_SCHEMA_VERSION: u64 = 1;
 
 /// The format and the context of an output line.
 #[derive(Debug, Clone, Copy, Default)]
@@ -34,8 +33,8 @@ pub(crate) struct RowFormat<'a> {
     pub(crate) excerpt_pattern: Option<&'a Regex>,
 }
 
-/// Marks a row as coming from a journal.
-#[derive(Serialize)]
+/// Present if the batch is in a journal, whose file the position then refers to.
+#[derive(Serialize, JsonSchema)]
 struct JournalRecordInfoJson {
     incarnation: u64,
 }
@@ -64,7 +63,8 @@ impl RowFormat<'_> {
 }
 
 /// How payloads are printed.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum PayloadEncoding {
     /// UTF-8, with invalid bytes replaced by U+FFFD and control characters escaped.
     Text,
@@ -74,12 +74,13 @@ pub(crate) enum PayloadEncoding {
     Base64,
     /// Only the payload length.
     #[default]
+    #[serde(skip)]
     None,
 }
 
-#[derive(Serialize)]
-struct BatchRow<'a> {
-    schema: u64,
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct BatchRow<'a> {
+    schema: SchemaVersion,
     path: Cow<'a, str>,
     position: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -90,9 +91,9 @@ struct BatchRow<'a> {
     header: BatchHeaderJson,
 }
 
-#[derive(Serialize)]
-struct MessageRow<'a, M> {
-    schema: u64,
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct MessageRow<'a> {
+    schema: SchemaVersion,
     partition_id: u64,
     batch_position: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -101,8 +102,10 @@ struct MessageRow<'a, M> {
     names: Option<&'a TopicNames>,
     base_timestamp: u64,
     #[serde(flatten)]
-    message: M,
-    #[serde(flatten)]
+    message: MessageJson<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_encoding: Option<PayloadEncoding>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     payload: Option<EncodedPayload<'a>>,
     /// The exact stored bytes, present if `payload` is text in which invalid UTF-8 was replaced.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -119,8 +122,8 @@ pub(crate) enum PayloadUtf8Status {
     },
 }
 
-#[derive(Serialize)]
-#[serde(tag = "payload_encoding", content = "payload", rename_all = "lowercase")]
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
 enum EncodedPayload<'a> {
     Text(Cow<'a, str>),
     Hex(Hex<'a>),
@@ -146,7 +149,7 @@ pub(crate) fn write_batch_row(
 ) -> io::Result<()> {
     if row_format.ndjson {
         let row = BatchRow {
-            schema: JSON_SCHEMA_VERSION,
+            schema: SCHEMA_VERSION,
             path: at.path.to_string_lossy(),
             position: at.position,
             journal: JournalRecordInfoJson::of(at),
@@ -195,13 +198,14 @@ pub(crate) fn write_message_row(
         let payload = encode(frame.payload(), row_format.payload_encoding);
         let is_lossy = matches!(payload, Some(EncodedPayload::Text(Cow::Owned(_))));
         let row = MessageRow {
-            schema: JSON_SCHEMA_VERSION,
+            schema: SCHEMA_VERSION,
             partition_id: header.partition_id,
             batch_position: at.position,
             journal: JournalRecordInfoJson::of(at),
             names: at.names,
             base_timestamp: header.base_timestamp,
-            message: render::message_json(header, frame),
+            message: MessageJson::new(header, frame),
+            payload_encoding: payload.is_some().then_some(row_format.payload_encoding),
             payload,
             payload_base64: is_lossy.then(|| Base64(frame.payload())),
         };

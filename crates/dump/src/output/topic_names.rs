@@ -2,13 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
-use serde::Serialize;
+use schemars::JsonSchema;
+use serde::{Serialize, Serializer};
 
 /// The names that the catalog has for a partition's stream and topic.
-#[derive(Debug, PartialEq, Eq, Serialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct TopicNames {
+    /// Present if the catalog has it.
     pub(crate) stream_name: String,
+    /// Present if the catalog has it.
     pub(crate) topic_name: String,
     /// The names of the topic's consumer groups, by id.
     #[serde(skip)]
@@ -33,4 +37,12 @@ impl fmt::Display for TopicNames {
         }
         Ok(())
     }
+}
+
+/// Serialises shared names, for which serde needs a feature.
+pub(crate) fn serialize_shared<S: Serializer>(
+    names: &Option<Arc<TopicNames>>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    names.as_deref().serialize(serializer)
 }

@@ -1,15 +1,19 @@
 //! Checks a segment's index against its batches. An index is only a hint, so a faulty one never
 //! makes its segment count as torn or corrupt.
 
+use std::fmt;
+use std::ops::Not;
 use std::path::{Path, PathBuf};
 
 use corelog_format::names;
 use corelog_format::{
     BatchHeader, INDEX_ENTRY_LEN, IndexEntry, UNINDEXED_SEGMENT_BYTES_MAX, first_nonzero,
 };
-use serde_json::Value;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::failure::Failure;
+use crate::output::json::JsonName;
 use crate::scan::durable_mark::DurableState;
 use crate::source::discover::Segment;
 use crate::source::{AccessOptions, Source};
@@ -17,13 +21,13 @@ use crate::source::{AccessOptions, Source};
 const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
 
 /// The result of checking an index against its log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum IndexState {
     /// Every entry points to the start of a batch, and has its offset and timestamp.
     Ok,
-    /// The file is absent or unfinished, and that is normal: see [`is_incomplete_index_expected`].
-    Pending { has_file: bool },
     /// There is no index file.
+    #[default]
     Missing,
     /// No entry is wrong, but the index is out of step with the log: it is empty although the log
     /// has batches, ends inside an entry, is padded with zeros, or continues past the last batch.
@@ -32,39 +36,27 @@ pub(crate) enum IndexState {
     Bad,
 }
 
-impl IndexState {
-    /// Returns the name of the state in text output.
-    pub(crate) const fn as_str(self) -> &'static str {
-        match self {
-            IndexState::Ok => "ok",
-            IndexState::Missing => "missing",
-            IndexState::Stale => "stale",
-            IndexState::Bad => "bad",
-            IndexState::Pending { .. } => "pending",
-        }
-    }
+/// The state of an index, and whether it is normal: see [`is_incomplete_index_expected`].
+#[derive(Debug, Clone, Copy, Default, Serialize, JsonSchema)]
+pub(crate) struct IndexStatus {
+    #[serde(rename = "index")]
+    pub(crate) state: IndexState,
+    /// The engine has yet to write the index, so its state is normal.
+    #[serde(rename = "index_pending", skip_serializing_if = "Not::not")]
+    #[schemars(extend("const" = true))]
+    pub(crate) is_pending: bool,
+}
 
+impl IndexStatus {
     /// Whether the index needs a repair.
-    pub(crate) const fn is_faulty(self) -> bool {
-        !matches!(self, IndexState::Ok | IndexState::Pending { .. })
+    pub(crate) fn is_faulty(self) -> bool {
+        self.state != IndexState::Ok && !self.is_pending
     }
+}
 
-    /// Returns the state of the file itself: `Pending` becomes `Stale` or `Missing`.
-    pub(crate) const fn with_pending_as_stale_or_missing(self) -> IndexState {
-        match self {
-            IndexState::Pending { has_file: true } => IndexState::Stale,
-            IndexState::Pending { has_file: false } => IndexState::Missing,
-            state => state,
-        }
-    }
-
-    /// Adds `index_pending` to a JSON object if the index is pending. The key `index` always
-    /// describes [the file](IndexState::with_pending_as_stale_or_missing).
-    pub(crate) fn add_pending_flag_to_json(self, mut object: Value) -> Value {
-        if let IndexState::Pending { .. } = self {
-            object["index_pending"] = true.into();
-        }
-        object
+impl fmt::Display for IndexStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_pending { f.pad("pending") } else { JsonName(self.state).fmt(f) }
     }
 }
 
@@ -115,18 +107,14 @@ impl<'a> IndexChecker<'a> {
             Err(failure) if failure.is_not_found() => (None, IndexState::Missing, None),
             Err(failure) => (None, IndexState::Bad, Some(failure)),
         };
-        let next_entry_position = 0;
-        let batches = 0;
-        let next_offset = 0;
-        let damaged_from = None;
         IndexChecker {
             segment,
             durable,
             index_file: source,
-            next_entry_position,
-            checked_batches: batches,
-            next_offset,
-            log_damage_position: damaged_from,
+            next_entry_position: 0,
+            checked_batches: 0,
+            next_offset: 0,
+            log_damage_position: None,
             state,
             read_error,
         }
@@ -181,7 +169,7 @@ impl<'a> IndexChecker<'a> {
 
     /// Returns the state, given that the readable part of the log ends at `end`, and the error if
     /// the index could not be read.
-    pub(crate) fn finish(mut self, end: u64) -> (IndexState, Option<Failure>) {
+    pub(crate) fn finish(mut self, end: u64) -> (IndexStatus, Option<Failure>) {
         let IndexChecker { segment, durable, .. } = self;
         let is_expected = || is_incomplete_index_expected(segment, durable);
         if let (Some(len), IndexState::Ok) = (self.index_file.as_ref().map(Source::len), self.state)
@@ -205,18 +193,13 @@ impl<'a> IndexChecker<'a> {
                 None => self.state,
             };
         }
-        let state = match self.state {
-            IndexState::Missing if self.checked_batches == 0 || is_expected() => {
-                IndexState::Pending { has_file: false }
-            }
-            // A stale index counts as normal (pending) only if the log still has all its durable
-            // bytes.
-            IndexState::Stale if end >= self.durable.durable_len(self.segment) && is_expected() => {
-                IndexState::Pending { has_file: true }
-            }
-            state => state,
+        let is_pending = match self.state {
+            IndexState::Missing => self.checked_batches == 0 || is_expected(),
+            // A stale index counts as normal only if the log still has all its durable bytes.
+            IndexState::Stale => end >= durable.durable_len(segment) && is_expected(),
+            IndexState::Ok | IndexState::Bad => false,
         };
-        (state, self.read_error)
+        (IndexStatus { state: self.state, is_pending }, self.read_error)
     }
 
     /// Returns the next entry, unless the index has ended or a problem was already found.

@@ -11,6 +11,8 @@ use corelog_format::{
     ClockRecord, ConsumerKind, INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, Manifest, OFFSET_RECORD_LEN,
     OffsetEntry, OffsetFile, OffsetFileError, OffsetRecord, OffsetTable, SLOT_LEN, SlotError,
 };
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::failure::{EscapedPath, is_missing};
 use crate::scan::catalog::{self, Catalog};
@@ -22,14 +24,15 @@ const OFFSET_TABLE_BYTES_MAX: u64 = 32 << 20;
 const IGGY_OFFSET_FILES_MAX: usize = 100_000;
 
 /// The state of one slot of a record.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(tag = "state", rename_all = "snake_case")]
 pub(crate) enum SlotState {
     /// Never written.
     Empty,
     /// Valid, with this sequence number.
-    Valid(u64),
+    Valid { sequence: u64 },
     /// Unusable, for this reason.
-    Damaged(String),
+    Damaged { detail: String },
 }
 
 /// A record that is stored in two slots, A and B, so that a torn write leaves one intact. Holds the
@@ -44,16 +47,26 @@ pub(crate) enum TwoSlotRecord<T> {
     Slots([SlotState; 2], Option<T>),
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct RecordStatus {
+    #[schemars(extend("enum" = ["missing", "unreadable", "ok", "empty", "damaged"]))]
+    state: &'static str,
+    /// Slots A and B, if the file is readable.
+    slots: Vec<SlotState>,
+}
+
 impl<T> TwoSlotRecord<T> {
-    /// The name of the record's state in text and JSON output.
-    pub(crate) fn state_name(&self) -> &'static str {
-        match self {
+    pub(crate) fn status(&self) -> RecordStatus {
+        let state = match self {
             TwoSlotRecord::Missing => "missing",
             TwoSlotRecord::Unreadable(_) => "unreadable",
             TwoSlotRecord::Slots(_, Some(_)) => "ok",
             TwoSlotRecord::Slots([SlotState::Empty, SlotState::Empty], None) => "empty",
             TwoSlotRecord::Slots(_, None) => "damaged",
-        }
+        };
+        let slots =
+            if let TwoSlotRecord::Slots(slots, _) = self { slots.to_vec() } else { Vec::new() };
+        RecordStatus { state, slots }
     }
 
     /// Returns a message for the read error or for each damaged slot.
@@ -65,8 +78,8 @@ impl<T> TwoSlotRecord<T> {
                 let slots = slots.iter().zip(["A", "B"]);
                 slots
                     .filter_map(|(slot, name)| match slot {
-                        SlotState::Damaged(why) => Some(format!("slot {name}: {why}")),
-                        SlotState::Empty | SlotState::Valid(_) => None,
+                        SlotState::Damaged { detail } => Some(format!("slot {name}: {detail}")),
+                        SlotState::Empty | SlotState::Valid { .. } => None,
                     })
                     .collect()
             }
@@ -107,11 +120,11 @@ impl<T> TwoSlotRecord<T> {
         let zeros = |len| vec![0; len];
         let alone = |picked: Result<Option<T>, SlotError>, of: usize| match picked {
             Ok(None) => SlotState::Empty,
-            Ok(Some(record)) => SlotState::Valid(sequence(&record)),
+            Ok(Some(record)) => SlotState::Valid { sequence: sequence(&record) },
             Err(SlotError::BothDamaged { faults, .. }) => {
-                SlotState::Damaged(faults[of].to_string())
+                SlotState::Damaged { detail: faults[of].to_string() }
             }
-            Err(other) => SlotState::Damaged(other.to_string()),
+            Err(other) => SlotState::Damaged { detail: other.to_string() },
         };
         let slots = [alone(pick(a, &zeros(a.len())), 0), alone(pick(&zeros(b.len()), b), 1)];
         TwoSlotRecord::Slots(slots, pick(a, b).ok().flatten())
@@ -280,7 +293,7 @@ pub(crate) struct DataDirFiles {
     EscapedPath(.0),
     INCOMPLETE_BACKUP_FILE
 )]
-pub(crate) struct IncompleteBackup(PathBuf);
+pub(crate) struct IncompleteBackup(pub(crate) PathBuf);
 
 impl IncompleteBackup {
     /// Returns `Some` if the data directory `dir` is marked as an incomplete backup.
@@ -296,7 +309,8 @@ pub(crate) fn enclosing_incomplete_backup(dir: &Path) -> Option<IncompleteBackup
 }
 
 /// The state of a data directory's lock file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum LockFileState {
     /// There is no lock file: no engine has opened the directory.
     Missing,
@@ -304,17 +318,6 @@ pub(crate) enum LockFileState {
     Free,
     /// An engine holds the lock.
     Held,
-}
-
-impl LockFileState {
-    /// The name used in text and JSON output.
-    pub(crate) const fn as_str(self) -> &'static str {
-        match self {
-            LockFileState::Missing => "missing",
-            LockFileState::Free => "free",
-            LockFileState::Held => "held",
-        }
-    }
 }
 
 /// Returns the data directory that contains the partition in `dir`, six levels above it.
@@ -390,7 +393,7 @@ mod tests {
         assert!(read_data_dir_files(&root).is_none(), "no engine files exist yet");
         fs::write(root.join("LOCK"), b"").expect("written");
         let files = read_data_dir_files(&root).expect("LOCK marks a data directory");
-        assert_eq!((files.lock, files.clock.state_name()), (LockFileState::Free, "missing"));
+        assert_eq!((files.lock, files.clock.status().state), (LockFileState::Free, "missing"));
         fs::remove_dir_all(&root).expect("removed");
     }
 }

@@ -5,6 +5,8 @@ use corelog_format::{
     Anchor, BATCH_HEADER_LEN, Batch, BatchHeader, Expect, Findings, FormatError, FormatErrorKind,
     Scan, Step,
 };
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::failure::Failure;
 use crate::scan::resync::{self, NextBatchSearchBudget, NextBatchSearchResult};
@@ -36,7 +38,7 @@ pub(crate) enum WalkEvent<'a> {
         position: u64,
         batch: Batch<'a>,
         /// Irregularities of the batch that are not damage.
-        non_damage_findings: Findings,
+        findings: Findings,
     },
     /// Bytes that are not the expected batch.
     Damage {
@@ -50,25 +52,16 @@ pub(crate) enum WalkEvent<'a> {
 }
 
 /// How thoroughly batches are verified. Their layout and position in the log are always checked.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum VerificationLevel {
     /// Check the structure only, without checksums.
     Layout,
     /// Also check batch checksums, which cover the header and the stored frame checksums.
     Batch,
     /// Also check frame checksums, which cover every byte of each message.
+    #[default]
     Full,
-}
-
-impl VerificationLevel {
-    /// The name used in text and JSON output.
-    pub(crate) const fn as_str(self) -> &'static str {
-        match self {
-            VerificationLevel::Layout => "layout",
-            VerificationLevel::Batch => "batch",
-            VerificationLevel::Full => "full",
-        }
-    }
 }
 
 /// Whether a walk continues after a callback.
@@ -80,9 +73,11 @@ pub(crate) enum Flow {
 }
 
 /// The state of a file, after all of it has been checked.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
 pub enum Verdict {
     /// Valid batches up to the end of the file, or up to trailing zeros.
+    #[default]
     Clean,
     /// Damage above everything known to be durable, with no readable batch after it.
     TornTail,
@@ -401,9 +396,7 @@ fn scan_until_damage(
                     scan = state.start_scan(end, len, expectations, level);
                 }
                 need = BATCH_HEADER_LEN as u64;
-                if on(WalkEvent::Batch { position: at, batch, non_damage_findings: findings })?
-                    == Flow::Stop
-                {
+                if on(WalkEvent::Batch { position: at, batch, findings })? == Flow::Stop {
                     return Ok(ScanOutcome::StoppedByCallback);
                 }
                 continue;

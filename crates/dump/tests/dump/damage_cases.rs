@@ -11,6 +11,7 @@ use corelog_format::{Manifest, Mark, index_file_name, segment_file_name};
 use serde_json::Value;
 
 use crate::schema::assert_matches_schema;
+use crate::snapshots::assert_matches_file;
 use crate::support::{ScratchDir, Segment, batch, dump};
 
 const PARTITION_ID: u64 = 7;
@@ -309,17 +310,7 @@ fn verify_output_for_every_kind_of_damage_matches_the_snapshot() {
             }
         }
     }
-    if std::env::var_os("CORELOG_UPDATE").is_some() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/dump/zoo.txt");
-        return fs::write(path, text).expect("written");
-    }
-    let expected = include_str!("zoo.txt");
-    if text != expected {
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("zoo.txt");
-        fs::write(&path, &text).expect("written");
-        let differs = text.lines().zip(expected.lines()).find(|(a, b)| a != b);
-        panic!("the output differs from zoo.txt and was saved to {}: {differs:?}", path.display());
-    }
+    assert_matches_file(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/dump/zoo.txt"), &text);
 }
 
 /// Returns the total number of valid batches in a `verify` document.

@@ -2,10 +2,15 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::support::{ScratchDir, Segment, dump, dump_with_input, iggy_fixture_log, vectors_dir};
+use crate::snapshots::assert_matches_file;
+use crate::support::{
+    ScratchDir, Segment, dump, dump_with_input, iggy_fixture_log, iggy_fixture_partition,
+    vectors_dir, with_path,
+};
 
 /// A schema that the program prints, compiled.
 struct Schema(boon::Schemas, boon::SchemaIndex);
@@ -43,15 +48,25 @@ pub(crate) fn assert_matches_schema(value: &Value, output: &str) {
 }
 
 #[test]
+fn the_schema_files_match_the_types() {
+    for file in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("schemas")).unwrap() {
+        let path = file.unwrap().path();
+        let name = path.file_stem().unwrap().to_str().unwrap();
+        assert_matches_file(&path, &dump(["schema", name]).expect_exit(0).out);
+    }
+}
+
+#[test]
 fn the_validator_rejects_invalid_documents() {
     let schema = Schema::compile_for_output("verify");
-    let good = json!({"schema": 1, "files": [], "partitions": [], "data": []});
+    let good = dump(with_path(&["verify", "--json"], &iggy_fixture_partition())).json();
     assert_eq!(schema.validation_error(&good), None);
     for (name, value) in [
         ("schema", json!(2)),
         ("files", json!({})),
         ("files", json!([{"path": "x"}])),
         ("data", json!([{"path": "x", "lock": "odd", "clock": {}, "catalog_bytes": 1}])),
+        ("summary", json!(null)),
         ("more", json!(1)),
     ] {
         let mut bad = good.clone();

@@ -25,16 +25,18 @@ fn assert_snapshot(name: &str, generated_dir: &Path, args: &[&str]) {
     for (path, word) in [(real.as_path(), "REAL"), (generated_dir, "OURS")] {
         text = text.replace(path.to_str().expect("UTF-8"), word);
     }
-    let file = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/dump/expected")
-        .join(format!("{name}.txt"));
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/dump/expected");
+    assert_matches_file(&dir.join(format!("{name}.txt")), &text);
+}
+
+/// Asserts that `file` holds `text`. With `CORELOG_UPDATE` in the environment, writes it instead.
+pub(crate) fn assert_matches_file(file: &Path, text: &str) {
     if std::env::var_os("CORELOG_UPDATE").is_some() {
-        fs::create_dir_all(file.parent().expect("a parent")).expect("a directory");
-        fs::write(&file, &text).expect("written");
-        return;
+        fs::write(file, text).expect("written");
     }
-    let expected = fs::read_to_string(&file).unwrap_or_default();
-    assert!(text == expected, "{name}: expected\n{expected}\nfound\n{text}");
+    let expected = fs::read_to_string(file).unwrap_or_default();
+    let difference = expected.lines().zip(text.lines()).find(|(a, b)| a != b);
+    assert!(text == expected, "{file:?} differs; CORELOG_UPDATE=1 rewrites it: {difference:#?}");
 }
 
 /// Writes two segments: the first sealed, the second with zeros after its last batch.

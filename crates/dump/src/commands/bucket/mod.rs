@@ -2,7 +2,7 @@
 
 pub(crate) mod args;
 mod check;
-mod report;
+pub(crate) mod report;
 
 use std::io::Write;
 use std::path::Path;

@@ -2,20 +2,22 @@
 
 use std::fmt::{self, Display};
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::output::line_wrap::WrappedLine;
 use crate::output::units::HumanBytes;
 
-#[derive(Default, Serialize)]
-pub(super) struct RemotePartitionReport {
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct RemotePartitionReport {
     pub(super) stream: u32,
     pub(super) topic: u32,
     pub(super) partition: u32,
     pub(super) incarnation: u64,
     /// `corrupt` if there are faults; otherwise `clean` if the objects were downloaded and
     /// verified, or `listed` if not.
+    #[schemars(extend("enum" = ["clean", "listed", "corrupt"]))]
     pub(super) verdict: &'static str,
     pub(super) first_offset: u64,
     pub(super) next_offset: u64,
@@ -35,20 +37,20 @@ pub(super) struct RemotePartitionReport {
 }
 
 /// The manifest of a diverging history of the partition, which `tier take-over` has set aside.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(super) struct DivergedManifest {
     pub(super) key: String,
     pub(super) first_offset: u64,
     pub(super) next_offset: u64,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(super) struct ObjectFault {
     pub(super) key: String,
     pub(super) detail: String,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(super) struct RemoteSegmentReport {
     pub(super) key: String,
     pub(super) first_offset: u64,
@@ -80,13 +82,7 @@ impl Display for RemotePartitionReport {
             let bytes = HumanBytes(*bytes);
             writeln!(f, "          {key}: offsets {first_offset} to {last}, {bytes}")?;
         }
-        for (from, to) in self.gaps.iter().filter_map(|gap| Some((gap.from, gap.to?))) {
-            writeln!(
-                f,
-                "          offsets {from} to {} are recorded as lost",
-                to.saturating_sub(1)
-            )?;
-        }
+        self.gaps.iter().try_for_each(|gap| writeln!(f, "          {gap} are recorded as lost"))?;
         for DivergedManifest { key, first_offset, next_offset } in &self.kept {
             writeln!(
                 f,

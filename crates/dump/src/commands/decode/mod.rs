@@ -3,20 +3,16 @@
 
 pub(crate) mod args;
 mod unhex;
+pub(crate) mod value;
 
 use std::io::{self, BufRead, Write};
 
-use corelog_format::{
-    BATCH_BYTES_MAX, BATCH_HEADER_LEN, Batch, Consumer, FormatError, Identifier, Name,
-    OptionalPartition, OptionsBlock, Partitioning, PollingStrategy, UnverifiedBatch, UserHeaders,
-};
-use serde::Serialize;
-use serde_json::json;
+use corelog_format::BATCH_BYTES_MAX;
 
+use self::value::DecodedValue;
 use crate::commands::decode::args::{DecodeArgs, WireType};
 use crate::failure::Failure;
-use crate::output::json::{self, DynWriter, LazyJsonArray};
-use crate::output::render::{self, BatchHeaderJson};
+use crate::output::json::{self, DynWriter};
 use crate::session::Session;
 
 /// The maximum length of an input line: the largest batch in hex, plus a little white space.
@@ -46,8 +42,8 @@ fn decode_stdin(session: &mut Session, wire_type: WireType) -> Result<(), Failur
                 try_decode_and_print_line(&mut session.out, wire_type, &line)?;
             }
             ReadLineOutcome::TooLong => {
-                let text = format!("the line is longer than {LINE_BYTES_MAX} bytes");
-                write_error(&mut session.out, text)?;
+                let error = format!("the line is longer than {LINE_BYTES_MAX} bytes");
+                json::write_line(&mut session.out, &DecodedValue::Error { error })?;
             }
         }
         session.out.flush()?;
@@ -61,76 +57,14 @@ fn try_decode_and_print_line(
     wire_type: WireType,
     line: &[u8],
 ) -> io::Result<bool> {
-    let error = match unhex::unhex(line) {
-        Err(position) => format!("invalid hex at character {position}"),
-        Ok(bytes) => match write_value(out, wire_type, &bytes) {
-            Ok(written) => {
-                written?;
-                return out.write_all(b"\n").map(|()| true);
-            }
-            Err(why) => why.to_string(),
-        },
+    let bytes = unhex::unhex(line);
+    let value = match &bytes {
+        Ok(bytes) => DecodedValue::decode(wire_type, bytes).map_err(|why| why.to_string()),
+        Err(position) => Err(format!("invalid hex at character {position}")),
     };
-    write_error(out, error).map(|()| false)
-}
-
-fn write_error(out: DynWriter<'_>, why: String) -> io::Result<()> {
-    json::write_line(out, &json!({"error": why}))
-}
-
-/// Decodes `bytes` and writes the value. The outer result is the decoder's, and the inner one the
-/// writer's. Nothing is written if decoding fails.
-fn write_value(
-    out: DynWriter<'_>,
-    wire_type: WireType,
-    bytes: &[u8],
-) -> Result<io::Result<()>, FormatError> {
-    let value = match wire_type {
-        WireType::Name => json!({"name": Name::decode(bytes)?.as_str()}),
-        WireType::Identifier => render::identifier_json(&Identifier::decode(bytes)?),
-        WireType::Consumer => render::consumer_json(&Consumer::decode(bytes)?),
-        WireType::OptionalPartition => json!({"partition_id": OptionalPartition::decode(bytes)?.0}),
-        WireType::Partitioning => render::partitioning_json(&Partitioning::decode(bytes)?),
-        WireType::PollingStrategy => render::polling_strategy_json(PollingStrategy::decode(bytes)?),
-        WireType::UserHeaders => {
-            return Ok(json::write(out, &render::user_headers_json(UserHeaders::decode(bytes)?)));
-        }
-        WireType::OptionsBlock => return Ok(write_options(out, OptionsBlock::decode(bytes)?)),
-        WireType::Batch => return Ok(write_batch(out, verify_batch(bytes)?)),
-    };
-    Ok(json::write(out, &value))
-}
-
-fn write_options(out: DynWriter<'_>, block: OptionsBlock<'_>) -> io::Result<()> {
-    json::write(
-        out,
-        &LazyJsonArray(|| block.iter().map(|(key, value)| render::user_header_json(key, value))),
-    )
-}
-
-/// Verifies a batch, and checks that all keys of its user headers are strings.
-fn verify_batch(bytes: &[u8]) -> Result<Batch<'_>, FormatError> {
-    let batch = UnverifiedBatch::new(bytes)?.verify()?;
-    let mut end = BATCH_HEADER_LEN;
-    for frame in batch.frames() {
-        end += frame.bytes().len();
-        let block = frame.user_headers().bytes();
-        UserHeaders::decode(block).map_err(|why| why.inside((end - block.len()) as u64))?;
-    }
-    Ok(batch)
-}
-
-fn write_batch(out: DynWriter<'_>, batch: Batch<'_>) -> io::Result<()> {
-    #[derive(Serialize)]
-    struct DecodedBatch<M> {
-        #[serde(flatten)]
-        header: BatchHeaderJson,
-        messages: M,
-    }
-    let header = batch.header();
-    let messages =
-        LazyJsonArray(|| batch.frames().map(|frame| render::message_json(header, &frame)));
-    json::write(out, &DecodedBatch { header: header.into(), messages })
+    let is_valid = value.is_ok();
+    json::write_line(out, &value.unwrap_or_else(|error| DecodedValue::Error { error }))?;
+    Ok(is_valid)
 }
 
 /// The result of reading a line.

@@ -4,11 +4,12 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use corelog_format::{BATCH_HEADER_LEN, Batch, BatchHeader, first_nonzero};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::failure::{EscapedPath, Failure};
 use crate::output::annotate::{self, AnnotatedSpan, EnclosingStructure};
-use crate::output::json::Hex;
+use crate::output::json::{self, Hex};
 use crate::output::style::Colour;
 use crate::scan::durable_mark;
 use crate::scan::seek::Index;
@@ -16,8 +17,6 @@ use crate::scan::walk::{BatchBoundary, Flow, SegmentExpectations, WalkEvent, wal
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{Partition, Segment};
-
-const JSON_SCHEMA_VERSION: u64 = 1;
 
 /// The number of bytes that are compared at a time.
 const COMPARISON_WINDOW_BYTES: u64 = 1 << 20;
@@ -174,15 +173,16 @@ impl<'a> LogReader<'a> {
 
     /// Describes the byte at the current position.
     fn describe_position(&mut self, session: &Session) -> Result<DifferenceLocation, Failure> {
-        let dir = self.partition.dir.clone();
-        if self.next_bytes(session)?.is_none() {
-            return Ok(DifferenceLocation { path: dir, location: None });
-        }
         let partition = self.partition;
-        let at = self.position;
-        let Some((segment, source)) = &mut self.current_segment else {
-            return Ok(DifferenceLocation { path: dir, location: None });
+        let has_ended = self.next_bytes(session)?.is_none();
+        let Some((segment, source)) = self.current_segment.as_mut().filter(|_| !has_ended) else {
+            return Ok(DifferenceLocation {
+                path: partition.dir.clone(),
+                ended: true,
+                ..Default::default()
+            });
         };
+        let at = self.position;
         let durable = durable_mark::DurableState::unknown();
         let expectations = durable_mark::segment_expectations(partition, segment, &durable);
         let index = Index::open(&segment.path, segment.symlink_policy, session.file_access);
@@ -191,9 +191,7 @@ impl<'a> LogReader<'a> {
             None => None,
         };
         let start = start.unwrap_or(BatchBoundary::segment_start(expectations));
-        let byte_location =
-            source.retry_if_truncated(|source| locate_byte(source, expectations, start, at))?;
-        Ok(DifferenceLocation { path: segment.path.clone(), location: Some(byte_location) })
+        source.retry_if_truncated(|source| locate_byte(source, expectations, start, at))
     }
 }
 
@@ -203,8 +201,13 @@ fn locate_byte(
     expectations: SegmentExpectations,
     start: BatchBoundary,
     at: u64,
-) -> Result<ByteLocation, Failure> {
-    let mut location = ByteLocation::outside_batch(at);
+) -> Result<DifferenceLocation, Failure> {
+    let mut location = DifferenceLocation {
+        path: source.path().to_owned(),
+        position: Some(at),
+        value: "not in a valid batch".to_owned(),
+        ..Default::default()
+    };
     walk_from(source, expectations, start, &mut |event| {
         let WalkEvent::Batch { position: batch_start, batch, .. } = event else {
             return Ok(Flow::Continue);
@@ -213,59 +216,37 @@ fn locate_byte(
             return Ok(Flow::Continue);
         }
         if batch_start <= at {
-            location.set_offset_and_field_from_batch(&batch, batch_start);
+            location.set_offset_and_field_from_batch(&batch, (at - batch_start) as usize);
         }
         Ok(Flow::Stop)
     })?;
     let window = source.read_window(at, BYTES_SHOWN_AT_DIFFERENCE as u64)?;
-    location.bytes_at_position = window[..window.len().min(BYTES_SHOWN_AT_DIFFERENCE)].to_vec();
+    location.hex = Hex(&window[..window.len().min(BYTES_SHOWN_AT_DIFFERENCE)]).to_string();
     source.check_not_truncated()?;
     Ok(location)
 }
 
 /// One side of a difference.
+#[derive(Default, Serialize, JsonSchema)]
 pub(super) struct DifferenceLocation {
+    #[serde(serialize_with = "json::lossy_path")]
     path: PathBuf,
-    /// `None` if this side's log has ended.
-    location: Option<ByteLocation>,
-}
-
-impl DifferenceLocation {
-    pub(super) fn is_at_end_of_log(&self) -> bool {
-        self.location.is_none()
-    }
-}
-
-/// The position of a byte, and the message and field that it belongs to.
-struct ByteLocation {
-    position: u64,
+    /// Whether this side's log has ended.
+    pub(super) ended: bool,
+    position: Option<u64>,
     /// The offset of the message. For a byte in a batch header, the batch's base offset.
     offset: Option<u64>,
     /// The name of the field, if the byte is in a valid batch.
-    field_name: Option<&'static str>,
+    field: Option<&'static str>,
     /// The field's value, as text.
-    field_value: String,
+    value: String,
     /// The bytes that start at `position`.
-    bytes_at_position: Vec<u8>,
+    hex: String,
 }
 
-impl ByteLocation {
-    fn outside_batch(position: u64) -> ByteLocation {
-        let value = "not in a valid batch".to_string();
-        let bytes = Vec::new();
-        ByteLocation {
-            position,
-            offset: None,
-            field_name: None,
-            field_value: value,
-            bytes_at_position: bytes,
-        }
-    }
-
-    /// Fills in the offset, field and value from `batch`, which contains the byte and starts at
-    /// file position `batch_start`.
-    fn set_offset_and_field_from_batch(&mut self, batch: &Batch<'_>, batch_start: u64) {
-        let at = (self.position - batch_start) as usize;
+impl DifferenceLocation {
+    /// Fills in the offset, field and value from `batch`, whose byte `at` differs.
+    fn set_offset_and_field_from_batch(&mut self, batch: &Batch<'_>, at: usize) {
         let holds =
             |span: &AnnotatedSpan| span.start_position <= at && at < span.start_position + span.len;
         let base = batch.header().base_offset;
@@ -273,11 +254,11 @@ impl ByteLocation {
         let mut delta = None;
         annotate::annotate_batch(batch.bytes(), &mut |span| {
             if holds(&span) {
-                self.field_name = Some(span.name);
+                self.field = Some(span.name);
                 if let EnclosingStructure::Frame(index) = span.structure {
                     delta = Some(index);
                 }
-                self.field_value = span.value;
+                self.value = span.value;
             }
         });
         if let Some(index) = delta {
@@ -294,9 +275,7 @@ pub(super) fn print_difference(
     b: &DifferenceLocation,
 ) -> Result<(), Failure> {
     let style = session.style;
-    let named = [a, b].into_iter().filter_map(|side| side.location.as_ref());
-    let what = named.clone().find_map(|location| location.field_name.zip(location.offset));
-    let what = match what {
+    let what = match [a, b].iter().find_map(|side| side.field.zip(side.offset)) {
         Some((field, offset)) => format!("logs differ in {field} at offset {offset}"),
         None => "logs differ".to_string(),
     };
@@ -304,42 +283,14 @@ pub(super) fn print_difference(
     writeln!(out, "{}, after {compared} identical bytes", style.paint(Colour::Error, what))?;
     for (name, side) in [("A", a), ("B", b)] {
         let path = EscapedPath(&side.path);
-        match &side.location {
-            None => writeln!(out, "  {name} {path}: end of log")?,
-            Some(location) => {
-                let hex: Vec<String> =
-                    location.bytes_at_position.iter().map(|b| format!("{b:02x}")).collect();
-                let position = location.position;
-                let hex = hex.join(" ");
-                let field = location.field_name.map_or(String::new(), |field| format!("{field} "));
-                writeln!(out, "  {name} {path} at {position}: {field}{}", location.field_value)?;
-                writeln!(out, "    {hex}")?;
-            }
-        }
+        let Some(position) = side.position else {
+            writeln!(out, "  {name} {path}: end of log")?;
+            continue;
+        };
+        let field = side.field.map_or(String::new(), |field| format!("{field} "));
+        writeln!(out, "  {name} {path} at {position}: {field}{}", side.value)?;
+        let pairs = Vec::from_iter((0..side.hex.len()).step_by(2).map(|at| &side.hex[at..at + 2]));
+        writeln!(out, "    {}", pairs.join(" "))?;
     }
     Ok(())
-}
-
-pub(super) fn json_document((compared, sides): &CommonPrefixLenAndDifference) -> Value {
-    let sides = sides.as_ref();
-    json!({
-        "schema": JSON_SCHEMA_VERSION,
-        "equal": sides.is_none(),
-        "bytes": compared,
-        "a": sides.map(|(a, _)| side_json(a)),
-        "b": sides.map(|(_, b)| side_json(b)),
-    })
-}
-
-fn side_json(side: &DifferenceLocation) -> Value {
-    let location = side.location.as_ref();
-    json!({
-        "path": side.path.to_string_lossy(),
-        "ended": location.is_none(),
-        "position": location.map(|location| location.position),
-        "offset": location.and_then(|location| location.offset),
-        "field": location.and_then(|location| location.field_name),
-        "value": location.map_or("", |location| &location.field_value),
-        "hex": Hex(location.map_or(&[], |location| &location.bytes_at_position)),
-    })
 }

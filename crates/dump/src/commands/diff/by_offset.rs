@@ -6,6 +6,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use corelog_format::names::CATALOG_FILE;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::unavailable_offsets::{
@@ -23,7 +24,7 @@ use crate::source::discover::Partition;
 /// The maximum number of differing ranges that are listed per partition.
 const LISTED_DIFFERENCES_MAX: usize = 1_000;
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum DifferenceKind {
     OnlyInA,
@@ -41,7 +42,7 @@ pub(super) enum OutOfRangeReason {
     NoPartition,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(super) struct DifferingRange {
     pub(super) kind: DifferenceKind,
     pub(super) from: u64,
@@ -50,11 +51,12 @@ pub(super) struct DifferingRange {
     pub(super) outside: Option<OutOfRangeReason>,
 }
 
-#[derive(Default, Serialize)]
+#[derive(Default, Serialize, JsonSchema)]
 pub(super) struct ComparisonByOffset {
     pub(super) identical_messages: u64,
     pub(super) identical_bytes: u64,
     pub(super) differences: Vec<DifferingRange>,
+    /// Whether the list of differences was truncated.
     pub(super) more_differences: bool,
     pub(super) not_compared: Vec<EvictedRange>,
     /// Whether the logs differ at an offset that both should have.

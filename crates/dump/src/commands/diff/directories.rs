@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
+use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::json;
 
+use super::DiffJson;
 use super::args::DiffArgs;
 use super::by_bytes::{self, CommonPrefixLenAndDifference};
 use super::by_offset::{
@@ -31,8 +32,9 @@ type PartitionPair<'a> = [Option<&'a Partition>; 2];
 /// The partitions of A and B by their relative path.
 pub(super) type PartitionPairsByPath<'a> = BTreeMap<&'a Path, PartitionPair<'a>>;
 
-/// Why the messages of a pair were not compared with each other.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+/// Why the messages of a pair were not compared with each other. `differences` then lists the
+/// offsets of each side.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 enum ComparisonSkipReason {
     DifferentTopics,
@@ -42,8 +44,9 @@ enum ComparisonSkipReason {
     ReplacedDuringRun,
 }
 
-#[derive(Serialize)]
-struct PartitionPairReport<'a> {
+#[derive(Serialize, JsonSchema)]
+pub(super) struct PartitionPairReport<'a> {
+    /// Relative to A and B.
     path: String,
     #[serde(flatten)]
     names: Option<&'a TopicNames>,
@@ -114,16 +117,15 @@ pub(super) fn compare_and_print(
     };
     let bytes = comparisons().map(|it| it.identical_bytes).sum();
     if args.json {
-        let mut document = by_bytes::json_document(&first.unwrap_or((bytes, None)));
-        document["equal"] = json!(is_equal);
-        if let [only] = &all[..]
-            && only.path.is_empty()
-            && !only.comparison.not_compared.is_empty()
-        {
-            document["not_compared"] = json!(only.comparison.not_compared);
-        }
-        document["shared_equal"] = json!(is_clean);
-        document["partitions"] = json!(all);
+        let document = DiffJson {
+            not_compared: match &all[..] {
+                [only] if only.path.is_empty() => &only.comparison.not_compared,
+                _ => &[],
+            },
+            shared_equal: Some(is_clean),
+            partitions: Some(&all),
+            ..DiffJson::new(is_equal, first.unwrap_or((bytes, None)))
+        };
         return Ok(json::write_line(&mut session.out, &document)?);
     }
     if is_equal && all.len() == 1 {

@@ -13,14 +13,17 @@ use std::io::Write;
 use std::path::Path;
 
 use corelog_format::names::CATALOG_FILE;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use self::args::DiffArgs;
 use self::by_bytes::CommonPrefixLenAndDifference;
+use self::by_bytes::DifferenceLocation;
+use self::directories::PartitionPairReport;
 use self::unavailable_offsets::{EvictedRange, flag_unexplained_gaps_as_damage};
 use crate::commands::topic_args::TopicArgs;
 use crate::failure::Failure;
-use crate::output::json;
+use crate::output::json::{self, SCHEMA_VERSION, SchemaVersion};
 use crate::scan::gap_detection::OffsetGapDetector;
 use crate::scan::headers::for_each_header;
 use crate::scan::journal::backlog::Backlog;
@@ -30,6 +33,42 @@ use crate::scan::visible_start::visible_start;
 use crate::scan::visit::Order;
 use crate::session::Session;
 use crate::source::discover::Partition;
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct DiffJson<'a> {
+    schema: SchemaVersion,
+    /// False also if the comparison is incomplete.
+    equal: bool,
+    /// The number of identical bytes.
+    bytes: u64,
+    a: Option<DifferenceLocation>,
+    b: Option<DifferenceLocation>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    not_compared: &'a [EvictedRange],
+    /// With `partitions` or `--shared`: whether the logs match wherever both have the offsets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shared_equal: Option<bool>,
+    /// Present if the logs were compared by offset. `bytes`, `a` and `b` then describe the first
+    /// pair that differs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    partitions: Option<&'a [PartitionPairReport<'a>]>,
+}
+
+impl<'a> DiffJson<'a> {
+    fn new(equal: bool, (bytes, sides): CommonPrefixLenAndDifference) -> DiffJson<'a> {
+        let (a, b) = sides.unzip();
+        DiffJson {
+            schema: SCHEMA_VERSION,
+            equal,
+            bytes,
+            a,
+            b,
+            not_compared: &[],
+            shared_equal: None,
+            partitions: None,
+        }
+    }
+}
 
 /// Runs the comparison. A difference makes the exit code 1.
 pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure> {
@@ -90,14 +129,11 @@ fn compare_two_logs(
     };
     let is_equal = session.is_exit_code_zero() && not_compared.is_empty();
     if args.json {
-        let mut document = by_bytes::json_document(&compared);
-        document["equal"] = json!(is_equal);
-        if !not_compared.is_empty() {
-            document["not_compared"] = json!(not_compared);
-        }
-        if args.shared {
-            document["shared_equal"] = json!(session.is_exit_code_zero());
-        }
+        let document = DiffJson {
+            not_compared: &not_compared,
+            shared_equal: args.shared.then(|| session.is_exit_code_zero()),
+            ..DiffJson::new(is_equal, compared)
+        };
         return Ok(json::write_line(&mut session.out, &document)?);
     }
     match &compared {
@@ -128,7 +164,7 @@ fn compare_by_bytes(
     if let Some((left, right)) = &compared.1 {
         // Retention, eviction and journals change which batches are in an engine's segments, so
         // segments that start or end at different offsets are compared by offset.
-        let has_ended = left.is_at_end_of_log() || right.is_at_end_of_log();
+        let has_ended = left.ended || right.ended;
         if a.has_export() || b.has_export() {
             if args.shared {
                 session.print_diagnostic(

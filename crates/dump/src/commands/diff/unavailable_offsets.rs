@@ -3,6 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::scan::gap_detection::AcceptedLosses;
@@ -11,9 +12,10 @@ use crate::scan::visible_start::visible_start;
 use crate::session::Session;
 use crate::source::discover::{self, Partition};
 
-/// Offsets that one side has only in its bucket.
-#[derive(Serialize)]
+/// The offsets `from..to`, which one side has only in its bucket.
+#[derive(Serialize, JsonSchema)]
 pub(super) struct EvictedRange {
+    #[schemars(extend("enum" = ["A", "B"]))]
     side: char,
     from: u64,
     to: u64,

@@ -1,7 +1,7 @@
 //! `hex`: prints the bytes of one batch, valid or damaged, with the names of its fields.
 
 pub(crate) mod args;
-mod print;
+pub(crate) mod print;
 #[cfg(test)]
 mod tests;
 

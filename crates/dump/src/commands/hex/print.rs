@@ -1,21 +1,21 @@
 //! Prints annotated bytes as text or JSON, one field at a time.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::io::{self, Write};
 use std::path::Path;
 
 use corelog_format::FormatError;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::HexArgs;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::annotate::{AnnotatedSpan, EnclosingStructure};
-use crate::output::json::{self, Hex};
+use crate::output::json::{Hex, ListWriter, SCHEMA_VERSION, SchemaVersion};
 use crate::output::line_wrap;
 use crate::output::style::Colour;
 use crate::session::Session;
-
-const JSON_SCHEMA_VERSION: u64 = 1;
 
 const ROW_BYTES: usize = 16;
 
@@ -49,7 +49,7 @@ pub(crate) struct HexPrinter<'s> {
     frame: Option<CurrentFrame>,
     hidden_frames: Option<HiddenFrames>,
     current_structure: Option<EnclosingStructure>,
-    next_json_separator: &'static str,
+    json_list: ListWriter,
     write_result: io::Result<()>,
 }
 
@@ -80,10 +80,11 @@ impl<'s> HexPrinter<'s> {
         scan_error: Option<FormatError>,
     ) -> Result<HexPrinter<'s>, Failure> {
         let out = &mut session.out;
+        let mut json_list = ListWriter::default();
         if args.json {
-            write!(out, "{{\"schema\":{JSON_SCHEMA_VERSION},\"path\":")?;
-            json::write(out, &path.to_string_lossy())?;
-            write!(out, ",\"position\":{base},\"fields\":[")?;
+            let head =
+                HexHead { schema: SCHEMA_VERSION, path: path.to_string_lossy(), position: base };
+            json_list = ListWriter::begin_after(out, &head, "fields")?;
         } else {
             let what = if selected_frame.is_some() { "batch" } else { "record" };
             let title = format!("{what} at {base} of {}", EscapedPath(path));
@@ -98,7 +99,7 @@ impl<'s> HexPrinter<'s> {
             frame: None,
             hidden_frames: None,
             current_structure: None,
-            next_json_separator: "\n",
+            json_list,
             write_result: Ok(()),
         })
     }
@@ -127,10 +128,7 @@ impl<'s> HexPrinter<'s> {
         self.write_result?;
         self.write_result = Ok(());
         self.print_hidden_frames_summary()?;
-        if self.args.json {
-            writeln!(self.session.out, "\n]}}")?;
-        }
-        Ok(())
+        Ok(self.json_list.end(&mut self.session.out)?)
     }
 
     fn add_frame_span(&mut self, bytes: &[u8], index: u32, span: AnnotatedSpan) -> io::Result<()> {
@@ -285,9 +283,6 @@ impl<'s> HexPrinter<'s> {
     }
 
     fn print_json(&mut self, span: &AnnotatedSpan, shown_bytes: &[u8]) -> io::Result<()> {
-        let out = &mut self.session.out;
-        write!(out, "{}", self.next_json_separator)?;
-        self.next_json_separator = ",\n";
         let (part, frame) = match span.structure {
             EnclosingStructure::BatchHeader => ("batch", None),
             EnclosingStructure::Frame(index) => ("frame", Some(u64::from(index))),
@@ -304,15 +299,25 @@ impl<'s> HexPrinter<'s> {
             hex: Hex(shown_bytes),
             wrong: span.error.as_deref(),
         };
-        json::write(out, &field)
+        self.json_list.write_item(&mut self.session.out, &field)
     }
 }
 
+/// The members of the JSON output before `fields`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct HexHead<'a> {
+    schema: SchemaVersion,
+    path: Cow<'a, str>,
+    /// The file position of the batch or record.
+    position: u64,
+}
+
 /// One element of the `fields` array in the JSON output.
-#[derive(Serialize)]
-struct FieldJson<'a> {
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct FieldJson<'a> {
     position: u64,
     size: usize,
+    #[schemars(extend("enum" = ["batch", "frame", "record", "rest"]))]
     part: &'static str,
     frame: Option<u64>,
     field: &'static str,

@@ -1,18 +1,19 @@
 //! A journal's records by partition, each compared with the partition's segments.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fmt::{self, Display};
 use std::path::Path;
 
 use corelog_format::JournalRecord;
+use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use super::args::JournalArgs;
-use super::report;
+use super::report::JournalReport;
 use crate::commands::topic_args::add_names_from_catalogs;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::json::LazyJsonArray;
+use crate::output::json::{JsonName, LazyJsonArray};
 use crate::output::line_wrap::WrappedLine;
 use crate::output::time::UtcTimestamp;
 use crate::scan::durable_mark::{self, DurableState};
@@ -63,6 +64,46 @@ pub(super) struct JournalListing<'a> {
     lists_each_record: bool,
 }
 
+/// A journal with its lists, which are generic so that they can be produced while they are written.
+#[derive(Serialize, JsonSchema)]
+#[schemars(description = "")]
+pub(crate) struct JournalJson<Partitions, Records> {
+    #[serde(flatten)]
+    report: JournalReport,
+    partitions: Partitions,
+    /// With `--records`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    records: Option<Records>,
+}
+
+/// The records of one partition in each state, or null if there are none.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct PartitionRecordsJson<'a> {
+    incarnation: u64,
+    /// Null if no directory is known.
+    path: Option<Cow<'a, str>>,
+    all: Option<RecordSummary>,
+    in_segment: Option<RecordSummary>,
+    journal_only: Option<RecordSummary>,
+    lost: Option<RecordSummary>,
+    not_replayed: Option<RecordSummary>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct RecordJson {
+    position: u64,
+    /// The file position of the record's header.
+    byte: u64,
+    incarnation: u64,
+    base_offset: u64,
+    base_timestamp: u64,
+    message_count: u32,
+    batch_length: usize,
+    intact: bool,
+    synced: bool,
+    state: RecordState,
+}
+
 impl<'a> JournalListing<'a> {
     pub(super) fn new(
         session: &mut Session,
@@ -101,30 +142,20 @@ impl<'a> JournalListing<'a> {
 
     /// The listing as one element of the `journals` array in the JSON output.
     pub(super) fn json(&self) -> impl Serialize {
-        #[derive(Serialize)]
-        struct JournalJson<P, R> {
-            #[serde(flatten)]
-            report: Value,
-            partitions: P,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            records: Option<R>,
-        }
-        let record = move |(record, state): (&JournalRecord, RecordState)| {
-            json!({
-                "position": record.position,
-                "byte": self.journal.file_position_of(record.position),
-                "incarnation": record.incarnation,
-                "base_offset": record.base_offset,
-                "base_timestamp": record.base_timestamp,
-                "message_count": record.message_count,
-                "batch_length": record.batch.len(),
-                "intact": record.is_intact,
-                "synced": record.position < self.journal.ring.synced_position,
-                "state": state.as_str(),
-            })
+        let record = move |(record, state): (&JournalRecord, RecordState)| RecordJson {
+            position: record.position,
+            byte: self.journal.file_position_of(record.position),
+            incarnation: record.incarnation,
+            base_offset: record.base_offset,
+            base_timestamp: record.base_timestamp,
+            message_count: record.message_count,
+            batch_length: record.batch.len(),
+            intact: record.is_intact,
+            synced: record.position < self.journal.ring.synced_position,
+            state,
         };
         JournalJson {
-            report: report::json(self.journal),
+            report: JournalReport::new(self.journal),
             partitions: LazyJsonArray(move || self.partitions.iter().map(PartitionRecords::json)),
             records: self
                 .lists_each_record
@@ -137,7 +168,7 @@ impl Display for JournalListing<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let journal = self.journal;
         let ring = &self.journal.ring;
-        write!(f, "{journal}")?;
+        write!(f, "{}", JournalReport::new(journal))?;
         if let Some(head) = journal.valid_file_header() {
             let details = format!(
                 "sequence {}, shards {}, start {}, synced {}; ring: synced {}, end {}",
@@ -175,7 +206,7 @@ impl Display for JournalListing<'_> {
                 record.incarnation,
                 UtcTimestamp(record.base_timestamp),
                 record.batch.len(),
-                state.as_str(),
+                JsonName(state),
             )?;
         }
         Ok(())
@@ -199,21 +230,16 @@ impl PartitionRecords<'_> {
         )
     }
 
-    fn json(&self) -> Value {
-        let mut object = json!({
-            "incarnation": self.incarnation(),
-            "path": self.partition.map(|partition| partition.dir.to_string_lossy()),
-            "all": RecordSummary::of(self.records.iter()),
-        });
-        for state in [
-            RecordState::InSegment,
-            RecordState::JournalOnly,
-            RecordState::Lost,
-            RecordState::SkippedByReplay,
-        ] {
-            object[state.as_str()] = json!(self.summarize_records_in_state(state));
+    fn json(&self) -> PartitionRecordsJson<'_> {
+        PartitionRecordsJson {
+            incarnation: self.incarnation(),
+            path: self.partition.map(|partition| partition.dir.to_string_lossy()),
+            all: RecordSummary::of(self.records.iter()),
+            in_segment: self.summarize_records_in_state(RecordState::InSegment),
+            journal_only: self.summarize_records_in_state(RecordState::JournalOnly),
+            lost: self.summarize_records_in_state(RecordState::Lost),
+            not_replayed: self.summarize_records_in_state(RecordState::SkippedByReplay),
         }
-        object
     }
 
     /// Describes the partition and how many of its records are in each state.

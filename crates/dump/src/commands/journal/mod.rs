@@ -1,7 +1,7 @@
 //! `journal`: lists and verifies the records of journals, or prints their messages.
 
 pub(crate) mod args;
-mod listing;
+pub(crate) mod listing;
 pub(crate) mod report;
 
 use std::io::Write;

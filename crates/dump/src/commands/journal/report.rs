@@ -2,26 +2,30 @@
 
 use std::fmt::{self, Display};
 use std::ops::Range;
+use std::path::PathBuf;
 
-use corelog_format::JOURNAL_RING_AT;
 use corelog_format::layout::journal_record;
+use corelog_format::{JOURNAL_RING_AT, JournalHead};
+use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use crate::failure::{EscapedPath, Failure};
+use crate::output::finding::Finding;
+use crate::output::json::{self, JsonName};
 use crate::output::line_wrap::WrappedLine;
 use crate::scan::journal::backlog::end_offset;
 use crate::scan::journal::directory::Journals;
 use crate::scan::journal::file::{FileHeaderState, Journal};
+use crate::scan::walk::Verdict;
 use crate::session::Session;
 
 /// The maximum number of faults that are listed per journal. Further faults are only counted.
 pub(crate) const LISTED_FAULTS_MAX: usize = 1_000;
 
 /// A part of a journal that does not verify.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct JournalFault {
-    /// `head`, `unidentified` or `record`.
+    #[schemars(extend("enum" = ["head", "unidentified", "record"]))]
     what: &'static str,
     /// Whether the bytes were not yet synced, so that a crash explains the fault.
     torn: bool,
@@ -87,39 +91,6 @@ pub(crate) fn faults(journal: &Journal) -> impl Iterator<Item = JournalFault> {
     head.into_iter().chain(lost).chain(torn).chain(records)
 }
 
-fn unlisted_fault_count(journal: &Journal) -> usize {
-    faults(journal).skip(LISTED_FAULTS_MAX).count()
-}
-
-/// Returns the anomalies that are not damage, each as a stable identifier and a description.
-fn non_damage_findings(journal: &Journal) -> impl Iterator<Item = (&'static str, String)> {
-    let bytes = journal.file_bytes;
-    let stated = journal.valid_file_header().map(|head| JOURNAL_RING_AT + head.size);
-    let truncated = stated.filter(|stated| bytes < *stated).map(|stated| {
-        ("truncated", format!("the file has {bytes} bytes, but its head states {stated}"))
-    });
-    let slot =
-        ("head_slot_damaged", "one slot of the head is damaged; the other is used".to_owned());
-    truncated.into_iter().chain(journal.has_damaged_header_slot.then_some(slot))
-}
-
-fn state_name(journal: &Journal) -> &'static str {
-    match &journal.file_header {
-        FileHeaderState::Unusable(_) => "lost",
-        FileHeaderState::Blank => "blank",
-        FileHeaderState::Valid(_) if journal.is_in_use => "live",
-        FileHeaderState::Valid(head) if head.is_closed => "closed",
-        FileHeaderState::Valid(_) => "not_closed",
-    }
-}
-
-/// Returns the number of bytes in use in the journal's ring, from the oldest record group that is
-/// still needed to the end of the last group.
-fn used_bytes(journal: &Journal) -> u64 {
-    let end = journal.ring.end_position.max(journal.ring.synced_position);
-    journal.valid_file_header().map_or(0, |head| head.size.min(end - head.start))
-}
-
 /// Reports unreadable bytes as a failure (exit code 2), as for a segment.
 pub(crate) fn report_unreadable(session: &mut Session, journal: &Journal) -> Result<(), Failure> {
     match journal.unreadable_bytes {
@@ -131,60 +102,106 @@ pub(crate) fn report_unreadable(session: &mut Session, journal: &Journal) -> Res
     }
 }
 
-/// The report as a JSON object.
-pub(crate) fn json(journal: &Journal) -> Value {
-    let head = journal.valid_file_header().map(|head| {
-        json!({
-            "sequence": head.sequence,
-            "size": head.size,
-            "start": head.start,
-            "synced": head.synced,
-            "shards": head.shards,
-            "closed": head.is_closed,
-        })
-    });
-    let findings =
-        non_damage_findings(journal).map(|(what, why)| json!({"finding": what, "detail": why}));
-    json!({
-        "path": journal.file.path.to_string_lossy(),
-        "verdict": journal.verdict().as_str(),
-        "state": state_name(journal),
-        "bytes": journal.file_bytes,
-        "head": head,
-        "synced": journal.ring.synced_position,
-        "end": journal.ring.end_position,
-        "used_bytes": used_bytes(journal),
-        "record_count": journal.ring.records.len(),
-        "faults": Vec::from_iter(faults(journal).take(LISTED_FAULTS_MAX)),
-        "more_faults": unlisted_fault_count(journal),
-        "findings": Vec::from_iter(findings),
-    })
+/// The report on one journal.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct JournalReport {
+    #[serde(serialize_with = "json::lossy_path")]
+    path: PathBuf,
+    verdict: Verdict,
+    #[schemars(extend("enum" = ["live", "closed", "not_closed", "blank", "lost"]))]
+    state: &'static str,
+    bytes: u64,
+    head: Option<HeadJson>,
+    /// A break below this position is damage.
+    synced: u64,
+    /// The position after the last group.
+    end: u64,
+    /// The bytes of the ring from the oldest group that is still needed to the end of the last one.
+    used_bytes: u64,
+    record_count: usize,
+    faults: Vec<JournalFault>,
+    /// The number of faults that are not listed.
+    more_faults: usize,
+    findings: Vec<Finding>,
+    #[serde(skip)]
+    has_lost_synced_records: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct HeadJson {
+    sequence: u64,
+    size: u64,
+    start: u64,
+    synced: u64,
+    shards: u32,
+    closed: bool,
+}
+
+impl JournalReport {
+    pub(crate) fn new(journal: &Journal) -> JournalReport {
+        let Journal { ring, file_bytes: bytes, .. } = journal;
+        let head = journal.valid_file_header();
+        let mut findings = Vec::new();
+        if let Some(stated) = head.map(|it| JOURNAL_RING_AT + it.size).filter(|it| bytes < it) {
+            let detail = format!("the file has {bytes} bytes, but its head states {stated}");
+            findings.push(Finding::new("truncated", detail));
+        }
+        if journal.has_damaged_header_slot {
+            let detail = "one slot of the head is damaged; the other is used";
+            findings.push(Finding::new("head_slot_damaged", detail));
+        }
+        let used_end = ring.end_position.max(ring.synced_position);
+        let mut faults = faults(journal);
+        JournalReport {
+            path: journal.file.path.clone(),
+            verdict: journal.verdict(),
+            state: match &journal.file_header {
+                FileHeaderState::Unusable(_) => "lost",
+                FileHeaderState::Blank => "blank",
+                FileHeaderState::Valid(_) if journal.is_in_use => "live",
+                FileHeaderState::Valid(head) if head.is_closed => "closed",
+                FileHeaderState::Valid(_) => "not_closed",
+            },
+            bytes: *bytes,
+            head: head.map(
+                |&JournalHead { sequence, size, start, synced, shards, is_closed, .. }| HeadJson {
+                    sequence,
+                    size,
+                    start,
+                    synced,
+                    shards,
+                    closed: is_closed,
+                },
+            ),
+            synced: ring.synced_position,
+            end: ring.end_position,
+            used_bytes: head.map_or(0, |head| head.size.min(used_end - head.start)),
+            record_count: ring.records.len(),
+            faults: faults.by_ref().take(LISTED_FAULTS_MAX).collect(),
+            more_faults: faults.count(),
+            findings,
+            has_lost_synced_records: journal.has_lost_synced_records(),
+        }
+    }
 }
 
 /// The report as text: a summary line, and one line per fault.
-impl Display for Journal {
+impl Display for JournalReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verdict = self.verdict().as_str();
-        let path = EscapedPath(&self.file.path);
-        let mut details = format!("journal, {}", state_name(self).replace('_', " "));
-        if let Some(head) = self.valid_file_header() {
-            let records = self.ring.records.len();
-            let used = used_bytes(self);
-            let size = head.size;
+        let JournalReport { record_count: records, used_bytes: used, .. } = self;
+        let mut details = format!("journal, {}", self.state.replace('_', " "));
+        if let Some(HeadJson { size, .. }) = self.head {
             let percent = 100 * used / size;
             details += &format!(", {records} records, {used} of {size} bytes used ({percent}%)");
         }
-        writeln!(f, "{}", WrappedLine(format!("{verdict:<9} {path}"), details))?;
-        for fault in faults(self).take(LISTED_FAULTS_MAX) {
-            writeln!(f, "          {fault}")?;
+        let subject = format!("{:<9} {}", JsonName(self.verdict), EscapedPath(&self.path));
+        writeln!(f, "{}", WrappedLine(subject, details))?;
+        self.faults.iter().try_for_each(|fault| writeln!(f, "          {fault}"))?;
+        if self.more_faults > 0 {
+            writeln!(f, "          and {} more faults", self.more_faults)?;
         }
-        if let more @ 1.. = unlisted_fault_count(self) {
-            writeln!(f, "          and {more} more faults")?;
-        }
-        for (_, detail) in non_damage_findings(self) {
-            writeln!(f, "          finding: {detail}")?;
-        }
-        if self.has_lost_synced_records() {
+        self.findings.iter().try_for_each(|it| writeln!(f, "          finding: {}", it.detail))?;
+        if self.has_lost_synced_records {
             let remedy = Journals::advice_for_lost_records();
             writeln!(f, "          its partitions may have lost their last batches; {remedy}")?;
         }

@@ -3,27 +3,30 @@
 pub(crate) mod args;
 mod disk_usage;
 mod outside_topics;
-mod summary;
+pub(crate) mod summary;
 mod summary_table;
 mod table;
 
-use std::io::{self, Write};
-use std::path::Path;
+use std::borrow::Cow;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use corelog_format::{BatchHeader, FileKind, FormatError, parse_file_name};
-use serde_json::{Value, json};
+use corelog_format::{FileKind, parse_file_name};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use self::args::LsArgs;
 use self::summary::UsageSummary;
 use self::table::SegmentTable;
 use crate::commands::topic_args::report_discovery_problems;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::json::{self, DynWriter};
+use crate::output::json::{self, ListWriter};
+use crate::output::topic_names::{self, TopicNames};
 use crate::scan::durable_mark::DurableState;
 use crate::scan::gap_detection::OffsetGapDetector;
 use crate::scan::headers::{HeaderScanResult, for_each_header};
-use crate::scan::index_check::{IndexChecker, IndexState};
-use crate::scan::journal::backlog::Backlog;
+use crate::scan::index_check::{IndexChecker, IndexStatus};
+use crate::scan::journal::backlog::{Backlog, RecordSummary};
 use crate::scan::journal::directory::Journals;
 use crate::scan::partition_watcher::{PartitionReadOutcome, PartitionSnapshot, PartitionWatcher};
 use crate::scan::select::Selection;
@@ -32,27 +35,58 @@ use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{AcceptedInputs, Partition, Segment};
 
-const JSON_SCHEMA_VERSION: u64 = 1;
-
 /// The totals of one segment's batch headers. Batches that hold only deleted messages are left out.
-#[derive(Debug)]
-struct SegmentSummary {
-    segment: Segment,
-    sealed: bool,
-    is_file_locked: bool,
-    file_bytes: u64,
+#[derive(Debug, Default, Serialize, JsonSchema)]
+pub(crate) struct SegmentSummary {
+    #[serde(serialize_with = "json::lossy_path")]
+    path: PathBuf,
+    partition_id: Option<u64>,
+    /// The offset of the first message or, if there is none, the offset in the file's name.
+    base_offset: Option<u64>,
+    last_offset: Option<u64>,
+    first_timestamp: Option<u64>,
+    last_timestamp: Option<u64>,
+    /// The length of the file.
+    bytes: u64,
     batches: u64,
     messages: u64,
+    #[schemars(extend("enum" = ["sealed", "active"]))]
+    state: &'static str,
+    /// Whether a process has locked the file.
+    held: bool,
+    #[serde(flatten)]
+    index: IndexStatus,
+    /// The preallocated bytes after the last batch.
+    zero_tail: u64,
+    broken: Option<InvalidBatch>,
+    /// The batches with their headers, up to any damage.
     message_bytes: u64,
-    /// The messages below the visible start, which `messages` does not include.
+    /// The messages below the visible start, which the offsets, timestamps and counts leave out.
+    #[serde(skip_serializing_if = "json::is_zero")]
+    #[schemars(range(min = 1))]
     deleted_messages: u64,
-    first_offset: Option<u64>,
-    first_batch_header: Option<BatchHeader>,
-    last_batch_header: Option<BatchHeader>,
-    index: IndexState,
-    /// The file position after the last valid batch.
-    valid_end_position: u64,
-    format_error: Option<FormatError>,
+    #[serde(flatten, serialize_with = "topic_names::serialize_shared")]
+    names: Option<Arc<TopicNames>>,
+    #[serde(skip)]
+    offset_in_name: Option<u64>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct InvalidBatch {
+    position: u64,
+    field: &'static str,
+    detail: String,
+}
+
+/// The batches of a partition that are only in a journal.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct BacklogJson<'a> {
+    path: Cow<'a, str>,
+    partition_id: Option<u64>,
+    journal: String,
+    journal_only: RecordSummary,
+    #[serde(flatten)]
+    names: Option<&'a TopicNames>,
 }
 
 /// The segments and the journal backlog of one partition.
@@ -70,12 +104,12 @@ pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<()
     let partitions = report_discovery_problems(session, found)?;
     let mut watcher = PartitionWatcher::new(&partitions);
     let mut summary = args.summary.then(UsageSummary::default);
-    let mut output = match args.json {
-        true => ListingPrinter::Json { is_first_segment: true, backlogs: Vec::new() },
-        false if args.summary => ListingPrinter::SummaryOnly,
-        false => ListingPrinter::Table(SegmentTable::new(&partitions, wide, session.style)),
-    };
-    output.begin(&mut session.out, &partitions)?;
+    let mut list = ListWriter::begin(&mut session.out, args.json, "segments")?;
+    let mut backlogs = Vec::new();
+    let mut table = SegmentTable::new(&partitions, wide, session.style);
+    if !args.json && !args.summary && partitions.iter().any(|it| !it.segments.is_empty()) {
+        table.print_column_titles(&mut session.out)?;
+    }
     for partition in &partitions {
         Journals::for_partition(session, partition)?.report_losses(session)?;
         let outcome =
@@ -89,7 +123,23 @@ pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<()
             ))?;
             continue;
         };
-        output.print_partition(&mut session.out, partition, &listing)?;
+        let out = &mut session.out;
+        let backlog = listing.backlog.journal_path_and_summary();
+        if args.json {
+            listing.segments.iter().try_for_each(|it| list.write_item(out, it))?;
+            backlogs.extend(backlog.map(|(journal, journal_only)| BacklogJson {
+                path: partition.dir.to_string_lossy(),
+                partition_id: partition.id,
+                journal: journal.to_string_lossy().into_owned(),
+                journal_only,
+                names: partition.names.as_deref(),
+            }));
+        } else if !args.summary {
+            listing.segments.iter().try_for_each(|it| table.print_segment(out, partition, it))?;
+            if let Some((journal, extent)) = backlog {
+                table.print_backlog(out, partition, journal, extent)?;
+            }
+        }
         if let Some(summary) = &mut summary {
             summary.add(session, partition, &listing)?;
         }
@@ -100,99 +150,15 @@ pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<()
         }
         summary.finish(session, &data_dirs)?;
     }
-    Ok(output.end(session, summary, wide)?)
-}
-
-/// The output format for the segment rows.
-enum ListingPrinter {
-    Table(SegmentTable),
-    Json { is_first_segment: bool, backlogs: Vec<Value> },
-    SummaryOnly,
-}
-
-impl ListingPrinter {
-    fn begin(&self, out: DynWriter<'_>, partitions: &[Partition]) -> io::Result<()> {
-        match self {
-            ListingPrinter::Json { .. } => {
-                write!(out, "{{\"schema\":{JSON_SCHEMA_VERSION},\"segments\":[")
-            }
-            ListingPrinter::Table(table) if partitions.iter().any(|it| !it.segments.is_empty()) => {
-                table.print_column_titles(out)
-            }
-            _ => Ok(()),
-        }
+    if !backlogs.is_empty() {
+        list.write_next_list(&mut session.out, "backlogs", backlogs)?;
     }
-
-    fn print_partition(
-        &mut self,
-        out: DynWriter<'_>,
-        partition: &Partition,
-        listing: &PartitionListing,
-    ) -> io::Result<()> {
-        match self {
-            ListingPrinter::Table(table) => {
-                listing
-                    .segments
-                    .iter()
-                    .try_for_each(|it| table.print_segment(out, partition, it))?;
-                if let Some((journal, extent)) = listing.backlog.journal_path_and_summary() {
-                    table.print_backlog(out, partition, journal, extent)?;
-                }
-            }
-            ListingPrinter::Json { is_first_segment: is_empty, backlogs } => {
-                for listed in &listing.segments {
-                    write!(out, "{}", if std::mem::take(is_empty) { "\n" } else { ",\n" })?;
-                    json::write(
-                        out,
-                        &with_stream_and_topic_names(listed.json(partition), partition),
-                    )?;
-                }
-                backlogs.extend(listing.backlog.journal_path_and_summary().map(
-                    |(journal, extent)| {
-                        let element = json!({
-                            "path": partition.dir.to_string_lossy(),
-                            "partition_id": partition.id,
-                            "journal": journal.to_string_lossy(),
-                            "journal_only": extent,
-                        });
-                        with_stream_and_topic_names(element, partition)
-                    },
-                ));
-            }
-            ListingPrinter::SummaryOnly => {}
-        }
-        Ok(())
+    match summary {
+        None => list.end(&mut session.out)?,
+        Some(summary) if args.json => list.end_with_summary(&mut session.out, &summary)?,
+        Some(summary) => summary.print(&mut session.out, session.style, wide)?,
     }
-
-    fn end(
-        self,
-        session: &mut Session,
-        summary: Option<UsageSummary>,
-        wide: bool,
-    ) -> io::Result<()> {
-        let out = &mut session.out;
-        let ListingPrinter::Json { backlogs, .. } = self else {
-            return summary.map_or(Ok(()), |it| it.print(out, session.style, wide));
-        };
-        for (index, backlog) in backlogs.iter().enumerate() {
-            write!(out, "{}", if index == 0 { "\n],\"backlogs\":[\n" } else { ",\n" })?;
-            json::write(out, backlog)?;
-        }
-        write!(out, "\n]")?;
-        if let Some(summary) = summary {
-            write!(out, ",\"summary\":")?;
-            json::write(out, &summary)?;
-        }
-        writeln!(out, "}}")
-    }
-}
-
-fn with_stream_and_topic_names(mut object: Value, partition: &Partition) -> Value {
-    if let Some(names) = &partition.names {
-        object["stream_name"] = json!(names.stream_name);
-        object["topic_name"] = json!(names.topic_name);
-    }
-    object
+    Ok(())
 }
 
 /// Reads the headers of all segments, and reports the offsets that are missing.
@@ -209,19 +175,20 @@ fn read_partition(
     let mut segments = Vec::new();
     for (index, segment) in partition.segments.iter().enumerate() {
         let listed = read_segment(session, partition, segment, &durable, visible_start);
-        let counted = listed.as_ref().ok().filter(|it| it.format_error.is_none());
+        let counted = listed.as_ref().ok().filter(|it| it.broken.is_none());
         coverage.record_segment(
             session,
             segment,
             counted.map(|it| it.deleted_messages + it.messages),
         )?;
         let next_base = partition.segments.get(index + 1).and_then(|it| it.offset_in_name);
-        if let Ok(SegmentSummary { format_error: Some(why), valid_end_position: end, .. }) = &listed
+        if let Ok(SegmentSummary { broken: Some(InvalidBatch { position, detail, .. }), .. }) =
+            &listed
             && next_base.is_none_or(|end| visible_start == 0 || end > visible_start)
         {
             session.record_damage();
             session.print_diagnostic(format_args!(
-                "{}: invalid batch at {end}: {why}; run corelog-dump verify for details",
+                "{}: invalid batch at {position}: {detail}; run corelog-dump verify for details",
                 EscapedPath(&segment.path)
             ))?;
         }
@@ -234,7 +201,7 @@ fn read_partition(
     // A running engine may have drained batches from the journal to a segment during the listing.
     // Count them only in the segment.
     if backlog.is_journal_in_use {
-        let last = segments.iter().rev().find_map(SegmentSummary::last_offset);
+        let last = segments.iter().rev().find_map(|it| it.last_offset);
         backlog.records.retain(|(_, record)| Some(record.base_offset) > last);
     }
     Ok(PartitionListing { segments, backlog, visible_start })
@@ -273,20 +240,14 @@ fn summarise_headers(
     visible_start: u64,
 ) -> Result<(SegmentSummary, Option<Failure>), Failure> {
     let mut listed = SegmentSummary {
-        segment: segment.clone(),
-        sealed: is_sealed(partition, segment),
-        is_file_locked: source.is_locked(),
-        file_bytes: 0,
-        batches: 0,
-        messages: 0,
-        message_bytes: 0,
-        deleted_messages: 0,
-        first_offset: None,
-        first_batch_header: None,
-        last_batch_header: None,
-        index: IndexState::Missing,
-        valid_end_position: 0,
-        format_error: None,
+        path: segment.path.clone(),
+        partition_id: partition.id,
+        base_offset: segment.offset_in_name,
+        state: if is_sealed(partition, segment) { "sealed" } else { "active" },
+        held: source.is_locked(),
+        names: partition.names.clone(),
+        offset_in_name: segment.offset_in_name,
+        ..SegmentSummary::default()
     };
     let HeaderScanResult { end_position: end, format_error } =
         for_each_header(source, |at, header| {
@@ -297,17 +258,26 @@ fn summarise_headers(
             if deleted == count {
                 return;
             }
+            if listed.batches == 0 {
+                listed.base_offset = Some(header.base_offset + deleted);
+                listed.first_timestamp = Some(header.base_timestamp);
+            }
             listed.batches += 1;
             listed.messages += count - deleted;
             listed.message_bytes += header.batch_length;
-            listed.first_offset.get_or_insert(header.base_offset + deleted);
-            listed.first_batch_header.get_or_insert(*header);
-            listed.last_batch_header = Some(*header);
+            listed.last_offset = header.end_offset().map(|end| end - 1);
+            listed.last_timestamp = Some(header.base_timestamp);
         })?;
     source.check_not_truncated()?;
     let (index, unreadable) = index.finish(end);
-    listed.file_bytes = source.len();
-    (listed.index, listed.valid_end_position, listed.format_error) = (index, end, format_error);
+    listed.index = index;
+    listed.bytes = source.len();
+    listed.zero_tail = if format_error.is_some() { 0 } else { listed.bytes - end };
+    listed.broken = format_error.map(|why| InvalidBatch {
+        position: end,
+        field: why.field,
+        detail: why.to_string(),
+    });
     Ok((listed, unreadable))
 }
 
@@ -331,51 +301,4 @@ fn segment_base_offsets(dir: &Path) -> impl Iterator<Item = u64> {
             _ => None,
         }
     })
-}
-
-impl SegmentSummary {
-    /// Returns the offset of the first message or, if there is none, the offset in the file's name.
-    fn base_offset(&self) -> Option<u64> {
-        self.first_offset.or(self.segment.offset_in_name)
-    }
-
-    fn last_offset(&self) -> Option<u64> {
-        self.last_batch_header.and_then(|header| header.end_offset()).map(|end| end - 1)
-    }
-
-    /// Returns the number of zero bytes after the last batch.
-    fn preallocated_bytes(&self) -> u64 {
-        if self.format_error.is_some() { 0 } else { self.file_bytes - self.valid_end_position }
-    }
-
-    fn state_name(&self) -> &'static str {
-        if self.sealed { "sealed" } else { "active" }
-    }
-
-    fn json(&self, partition: &Partition) -> Value {
-        let broken = self.format_error.map(
-            |why| json!({"position": self.valid_end_position, "field": why.field, "detail": why.to_string()}),
-        );
-        let mut object = self.index.add_pending_flag_to_json(json!({
-            "path": self.segment.path.to_string_lossy(),
-            "partition_id": partition.id,
-            "base_offset": self.base_offset(),
-            "last_offset": self.last_offset(),
-            "first_timestamp": self.first_batch_header.map(|header| header.base_timestamp),
-            "last_timestamp": self.last_batch_header.map(|header| header.base_timestamp),
-            "bytes": self.file_bytes,
-            "batches": self.batches,
-            "messages": self.messages,
-            "state": self.state_name(),
-            "held": self.is_file_locked,
-            "index": self.index.with_pending_as_stale_or_missing().as_str(),
-            "zero_tail": self.preallocated_bytes(),
-            "broken": broken,
-            "message_bytes": self.message_bytes,
-        }));
-        if self.deleted_messages > 0 {
-            object["deleted_messages"] = json!(self.deleted_messages);
-        }
-        object
-    }
 }

@@ -7,16 +7,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use corelog_format::names::PARTITIONS_DIR;
-use serde::{Serialize, Serializer};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::PartitionListing;
 use super::disk_usage::{self, DiskUsageMeter};
 use super::outside_topics::OutsideTopics;
 use super::summary_table::{NARROW_WIDTH, Row, SummaryTable};
 use crate::failure::{EscapedPath, Failure};
-use crate::output::json::DynWriter;
+use crate::output::json::{self, DynWriter};
 use crate::output::style::Style;
-use crate::output::topic_names::TopicNames;
+use crate::output::topic_names::{self, TopicNames};
 use crate::output::units::HumanBytes;
 use crate::scan::tiered::local_manifest;
 use crate::session::Session;
@@ -46,49 +47,72 @@ const COLUMNS: [Column; 8] = [
     Column { title: "PREALLOC", unit: Unit::Bytes, value: |it| Some(it.preallocated_bytes) },
     Column { title: "ON DISK", unit: Unit::Bytes, value: |it| Some(it.disk_bytes) },
     Column { title: "JOURNALED", unit: Unit::Bytes, value: |it| Some(it.journaled_bytes) },
-    Column { title: "EVICTED", unit: Unit::Bytes, value: |it| it.evicted_bytes },
+    Column { title: "EVICTED", unit: Unit::Bytes, value: |it| it.evicted_bytes.0 },
 ];
 
-/// The totals over a set of partitions. `schemas/ls.json` describes the fields.
-#[derive(Clone, Copy, Serialize)]
+/// The totals over a set of partitions.
+#[derive(Clone, Copy, Default, Serialize, JsonSchema)]
 struct UsageTotals {
+    /// Including those that have no directory yet.
     partitions: u64,
     segments: u64,
+    /// In segments and journals.
     messages: u64,
+    /// Those messages with their headers.
     message_bytes: u64,
+    /// Zeros after the last batch of a segment.
     preallocated_bytes: u64,
+    /// The space allocated to all files of the partitions, including indexes and quarantine.
     disk_bytes: u64,
+    /// The part of `messages` that is only in a journal.
     journaled_messages: u64,
+    /// The part of `message_bytes` that is only in a journal.
     journaled_bytes: u64,
+    /// Only in the bucket, and not included in `messages`.
     evicted_messages: u64,
-    evicted_bytes: Option<u64>,
+    /// Null without a copy of the bucket's manifest.
+    evicted_bytes: EvictedBytes,
 }
 
-#[derive(Serialize)]
+#[derive(Clone, Copy, Serialize, JsonSchema)]
+struct EvictedBytes(Option<u64>);
+
+impl Default for EvictedBytes {
+    fn default() -> EvictedBytes {
+        EvictedBytes(Some(0))
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
 struct TopicTotals {
-    #[serde(serialize_with = "serialize_path_lossily")]
+    #[serde(serialize_with = "json::lossy_path")]
     path: PathBuf,
-    #[serde(flatten, serialize_with = "serialize_names")]
+    #[serde(flatten, serialize_with = "topic_names::serialize_shared")]
     names: Option<Arc<TopicNames>>,
     #[serde(flatten)]
     sums: UsageTotals,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct NonTopicDiskUsage {
-    #[serde(serialize_with = "serialize_path_lossily")]
+    #[serde(serialize_with = "json::lossy_path")]
     path: PathBuf,
     disk_bytes: u64,
     #[serde(skip)]
     data_dir: PathBuf,
 }
 
-#[derive(Default, Serialize)]
-pub(super) struct UsageSummary {
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct UsageSummary {
+    /// Largest on disk first. A log outside a topic's directory is a topic of its own.
     topics: Vec<TopicTotals>,
     total: UsageTotals,
+    /// The journals, cluster files, trash and catalog of each named data directory. Not in the total.
     shared: Vec<NonTopicDiskUsage>,
+    /// Everything else in each named data directory, largest first. Its own path stands for the
+    /// directories that lead to the partitions. Not in the total.
     other: Vec<NonTopicDiskUsage>,
+    /// The `disk_bytes` of `total`, `shared` and `other` together.
     all_disk_bytes: u64,
     #[serde(skip)]
     meter: DiskUsageMeter,
@@ -233,23 +257,6 @@ impl NonTopicDiskUsage {
     }
 }
 
-impl Default for UsageTotals {
-    fn default() -> UsageTotals {
-        UsageTotals {
-            partitions: 0,
-            segments: 0,
-            messages: 0,
-            message_bytes: 0,
-            preallocated_bytes: 0,
-            disk_bytes: 0,
-            journaled_messages: 0,
-            journaled_bytes: 0,
-            evicted_messages: 0,
-            evicted_bytes: Some(0),
-        }
-    }
-}
-
 impl UsageTotals {
     fn of_partition(
         session: &mut Session,
@@ -266,22 +273,20 @@ impl UsageTotals {
             sums.segments += 1;
             sums.messages += listed.messages;
             sums.message_bytes += listed.message_bytes;
-            sums.preallocated_bytes =
-                sums.preallocated_bytes.saturating_add(listed.preallocated_bytes());
-            if !partition.has_all_segments && !is_stdin(&listed.segment.path) {
-                sums.disk_bytes += meter.bytes_on_disk(session, &listed.segment.path)?;
+            sums.preallocated_bytes = sums.preallocated_bytes.saturating_add(listed.zero_tail);
+            if !partition.has_all_segments && !is_stdin(&listed.path) {
+                sums.disk_bytes += meter.bytes_on_disk(session, &listed.path)?;
             }
         }
         if partition.has_all_segments {
             sums.disk_bytes = meter.bytes_on_disk(session, &partition.dir)?;
             if let Some(mut manifest) = local_manifest(&partition.dir) {
                 // A segment that was listed and is being evicted counts as local.
-                let first_listed =
-                    listing.segments.first().and_then(|it| it.segment.offset_in_name);
+                let first_listed = listing.segments.first().and_then(|it| it.offset_in_name);
                 let first_local = &mut manifest.local.first_offset;
                 *first_local = first_listed.map_or(*first_local, |it| it.min(*first_local));
                 manifest.log_start = manifest.log_start.max(listing.visible_start);
-                (sums.evicted_messages, sums.evicted_bytes) =
+                (sums.evicted_messages, sums.evicted_bytes.0) =
                     disk_usage::evicted_messages_and_bytes(&partition.dir, &manifest);
             }
         }
@@ -302,10 +307,8 @@ impl UsageTotals {
         ] {
             *sum = sum.saturating_add(value);
         }
-        self.evicted_bytes = self
-            .evicted_bytes
-            .zip(other.evicted_bytes)
-            .map(|(sum, value)| sum.saturating_add(value));
+        let known = self.evicted_bytes.0.zip(other.evicted_bytes.0);
+        self.evicted_bytes.0 = known.map(|(sum, value)| sum.saturating_add(value));
     }
 }
 
@@ -321,15 +324,4 @@ fn topic_dir(dir: &Path) -> PathBuf {
 
 fn canonical_path(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
-}
-
-fn serialize_path_lossily<S: Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S::Error> {
-    path.to_string_lossy().serialize(serializer)
-}
-
-fn serialize_names<S: Serializer>(
-    names: &Option<Arc<TopicNames>>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    names.as_deref().serialize(serializer)
 }

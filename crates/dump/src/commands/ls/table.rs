@@ -70,39 +70,37 @@ impl SegmentTable {
         partition: &Partition,
         listed: &SegmentSummary,
     ) -> io::Result<()> {
-        let file = &listed.segment.path;
+        let file = &listed.path;
         // A file gets its own heading unless its name can be derived from the base offset in its
         // row.
         let is_implied = partition.has_all_segments
-            && listed.base_offset().is_some_and(|base| file.ends_with(segment_file_name(base)));
+            && listed.base_offset.is_some_and(|base| file.ends_with(segment_file_name(base)));
         self.print_heading_if_changed(
             out,
             partition,
             if is_implied { &partition.dir } else { file },
         )?;
-        let tail = match listed.preallocated_bytes() {
-            _ if listed.format_error.is_some() => format!("broken@{}", listed.valid_end_position),
-            0 => "-".to_owned(),
-            bytes if self.is_wide || bytes <= PREALLOC_COLUMN_ROUNDING_THRESHOLD_BYTES => {
+        let tail = match (&listed.broken, listed.zero_tail) {
+            (Some(broken), _) => format!("broken@{}", broken.position),
+            (_, 0) => "-".to_owned(),
+            (_, bytes) if self.is_wide || bytes <= PREALLOC_COLUMN_ROUNDING_THRESHOLD_BYTES => {
                 bytes.to_string()
             }
-            bytes => HumanBytes(bytes).to_string().replace(' ', ""),
+            (_, bytes) => HumanBytes(bytes).to_string().replace(' ', ""),
         };
         let cells = [
-            or_dash(listed.base_offset()),
-            or_dash(listed.last_offset()),
-            or_dash(
-                listed.first_batch_header.map(|header| self.format_time(header.base_timestamp)),
-            ),
-            or_dash(listed.last_batch_header.map(|header| self.format_time(header.base_timestamp))),
+            or_dash(listed.base_offset),
+            or_dash(listed.last_offset),
+            or_dash(listed.first_timestamp.map(|time| self.format_time(time))),
+            or_dash(listed.last_timestamp.map(|time| self.format_time(time))),
             listed.message_bytes.to_string(),
             listed.batches.to_string(),
             listed.messages.to_string(),
-            listed.index.as_str().to_owned(),
+            listed.index.to_string(),
             tail,
-            format!("{}{}", listed.state_name(), if listed.is_file_locked { "*" } else { "" }),
+            format!("{}{}", listed.state, if listed.held { "*" } else { "" }),
         ];
-        let faults = [listed.index.is_faulty(), listed.format_error.is_some()];
+        let faults = [listed.index.is_faulty(), listed.broken.is_some()];
         writeln!(
             out,
             "{}",

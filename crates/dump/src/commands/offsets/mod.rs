@@ -1,7 +1,7 @@
 //! `offsets`: the stored offsets of consumers and groups, with their lag.
 
 pub(crate) mod args;
-mod print;
+pub(crate) mod print;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

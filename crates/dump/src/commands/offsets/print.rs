@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use corelog_format::ConsumerKind;
 use corelog_format::names::PARTITIONS_DIR;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::OffsetsArgs;
@@ -18,13 +19,15 @@ use crate::output::topic_names::TopicNames;
 use crate::source::discover::Partition;
 
 /// A consumer or group, and the directory of the partition or topic that it reads.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct ConsumerInfo<'a> {
     path: String,
     #[serde(flatten)]
     names: Option<&'a TopicNames>,
+    #[schemars(extend("enum" = ["consumer", "group"]))]
     kind: &'static str,
     id: u32,
+    /// A consumer's name is known only from `--consumer`.
     name: Option<&'a str>,
 }
 
@@ -46,12 +49,16 @@ impl<'a> ConsumerInfo<'a> {
 }
 
 /// The position of a consumer or group in one partition.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct ConsumerPosition {
     partition_id: Option<u64>,
+    /// Null where a group has stored nothing.
     stored_offset: Option<u64>,
+    /// The first offset that is not deleted.
     first_offset: u64,
+    /// The end of the log.
     next_offset: u64,
+    /// The number of retained offsets after `stored_offset`.
     lag: u64,
 }
 
@@ -67,16 +74,17 @@ impl ConsumerPosition {
     }
 }
 
-#[derive(Serialize)]
-struct StoredOffset<'a> {
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct StoredOffset<'a> {
     #[serde(flatten)]
     reader: ConsumerInfo<'a>,
     #[serde(flatten)]
+    #[schemars(required)]
     position: Option<ConsumerPosition>,
 }
 
-#[derive(Serialize)]
-struct TopicLag<'a> {
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct TopicLag<'a> {
     #[serde(flatten)]
     reader: ConsumerInfo<'a>,
     lag: u64,

@@ -1,11 +1,14 @@
 //! `index check` and `index rebuild`: report the state of each index. A rebuild replaces faulty
 //! indexes, and also writes pending indexes, which the engine has not finished yet.
 
+use std::borrow::Cow;
 use std::io::Write;
+use std::ops::Not;
 use std::path::{Path, PathBuf};
 
 use corelog_format::names;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::args::IndexCommand;
 use super::files::PartitionDir;
@@ -22,6 +25,25 @@ use crate::scan::index_check::{IndexState, index_path_of};
 use crate::scan::partition_watcher::PartitionWatcher;
 use crate::session::Session;
 use crate::source::discover;
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct IndexReport<'a> {
+    path: Cow<'a, str>,
+    index: IndexOutcome,
+    /// The engine has yet to write the index, so its state is normal.
+    #[serde(skip_serializing_if = "Not::not")]
+    #[schemars(extend("const" = true))]
+    index_pending: bool,
+    batches: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+enum IndexOutcome {
+    Rebuilt,
+    #[serde(untagged)]
+    Found(IndexState),
+}
 
 pub(crate) fn run(session: &mut Session, command: &IndexCommand) -> Result<(), Failure> {
     let (paths, is_json, rebuild, apply) = match command {
@@ -47,7 +69,7 @@ pub(crate) fn run(session: &mut Session, command: &IndexCommand) -> Result<(), F
         let verified = verify_partition_unless_replaced_meanwhile(session, watcher, partition)?;
         for report in verified.into_iter().flat_map(|(reports, _)| reports) {
             let is_faulty = report.index.is_faulty();
-            let is_wanted = is_faulty || report.index != IndexState::Ok && report.batches > 0;
+            let is_wanted = is_faulty || report.index.is_pending && report.batches > 0;
             let rebuilt = report.offset_in_name.filter(|_| is_wanted && apply);
             if let Some(log) = rebuilt {
                 apply::rebuild_index(
@@ -67,17 +89,17 @@ pub(crate) fn run(session: &mut Session, command: &IndexCommand) -> Result<(), F
                 })?;
             }
             let path = index_path_of(&report.path);
-            let state = rebuilt.map_or(report.index.as_str(), |_| "rebuilt");
             if is_json {
-                let object = |state| json!({"path": path.to_string_lossy(), "index": state, "batches": report.batches});
-                let item = match rebuilt {
-                    Some(_) => object(state),
-                    None => report.index.add_pending_flag_to_json(object(
-                        report.index.with_pending_as_stale_or_missing().as_str(),
-                    )),
+                let item = IndexReport {
+                    path: path.to_string_lossy(),
+                    index: rebuilt
+                        .map_or(IndexOutcome::Found(report.index.state), |_| IndexOutcome::Rebuilt),
+                    index_pending: report.index.is_pending && rebuilt.is_none(),
+                    batches: report.batches,
                 };
                 list.write_item(&mut session.out, &item)?;
             } else {
+                let state = rebuilt.map_or(report.index.to_string(), |_| "rebuilt".to_owned());
                 let can_rebuild = is_due && report.offset_in_name.is_some();
                 let hint = if can_rebuild { "; run with --apply to rebuild it" } else { "" };
                 writeln!(session.out, "{state:<9} {}{hint}", EscapedPath(&path))?;

@@ -5,12 +5,13 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use corelog_format::{INDEX_ENTRY_LEN, IndexEntry};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::IndexShowArgs;
 use crate::commands::topic_args::report_discovery_problems;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::json::{self, ListWriter};
+use crate::output::json::{self, ListWriter, SCHEMA_VERSION, SchemaVersion};
 use crate::output::style::{Colour, Style};
 use crate::output::time::UtcTimestamp;
 use crate::scan::durable_mark::DurableState;
@@ -20,8 +21,6 @@ use crate::source::Source;
 use crate::source::discover::{self, AcceptedInputs};
 
 const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
-
-const JSON_SCHEMA_VERSION: u64 = 1;
 
 /// Prints the entries of each log's index, one per line, in constant memory. An absent index gets a
 /// notice and is not an error.
@@ -68,7 +67,7 @@ fn print_entries(
         let out = &mut session.out;
         let IndexEntry { base_offset, base_timestamp, position } = entry;
         let row = IndexEntryJson {
-            schema: JSON_SCHEMA_VERSION,
+            schema: SCHEMA_VERSION,
             path: name,
             base_offset,
             base_timestamp,
@@ -105,9 +104,9 @@ fn print_text(out: &mut dyn Write, entry: &IndexEntry, style: Style) -> io::Resu
     )
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct IndexEntryJson<'a> {
-    schema: u64,
+    schema: SchemaVersion,
     /// The path of the index.
     path: &'a str,
     base_offset: u64,

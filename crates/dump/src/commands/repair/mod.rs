@@ -16,28 +16,24 @@ mod apply;
 pub(crate) mod args;
 mod files;
 pub(crate) mod index;
-mod index_show;
+pub(crate) mod index_show;
 mod individual_files;
 mod journal_check;
 mod lock;
 mod plan;
+pub(crate) mod report;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use corelog_format::names;
-use corelog_format::{gap_file_name, index_file_name, segment_file_name};
-use serde_json::{Value, json};
 
 use crate::commands::topic_args::{add_names_from_catalogs, report_discovery_problems};
-use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json::ListWriter;
-use crate::output::topic_names::TopicNames;
 use crate::scan::durable_mark::{DurableState, ManifestProblem};
 use crate::scan::metadata_files::{self, IncompleteBackup};
 use crate::scan::tiered::TieringState;
@@ -45,7 +41,7 @@ use crate::session::Session;
 use crate::source::AccessOptions;
 use crate::source::discover::{self, AcceptedInputs, Partition};
 use lock::LockResult;
-use plan::{Deferral, FileReplacement, RepairPlan};
+use report::PartitionRepairReport;
 
 /// The options of a repair.
 #[derive(Debug, Clone, Copy, Default)]
@@ -54,16 +50,6 @@ pub(crate) struct RepairOptions {
     pub(crate) apply: bool,
     /// Whether to accept offsets as lost even if the bucket may have them.
     pub(crate) ignore_bucket: bool,
-}
-
-/// The repair plan for a partition, and the result of applying it.
-#[derive(Debug)]
-struct PartitionRepairReport {
-    dir: PathBuf,
-    names: Option<Arc<TopicNames>>,
-    plan: RepairPlan,
-    /// The paths of the quarantined files. `None` if nothing was changed.
-    quarantined: Option<Vec<PathBuf>>,
 }
 
 /// Repairs the partitions or, without `--apply`, prints the plans.
@@ -86,9 +72,7 @@ pub(crate) fn run(session: &mut Session, args: &args::RepairArgs) -> Result<(), 
         };
         match repair_unless_journal_has_records(session, &partition, options) {
             Ok(RepairOutcome::Finished(done)) => {
-                if done.plan.deferral.is_some()
-                    || !done.plan.is_empty() && done.quarantined.is_none()
-                {
+                if done.plan.is_needed() && done.quarantined.is_none() {
                     session.record_damage();
                 }
                 match args.json {
@@ -206,101 +190,6 @@ fn take_or_check_locks(
     })
 }
 
-impl PartitionRepairReport {
-    fn json(&self) -> Value {
-        let plan = &self.plan;
-        let action = |action: &str, name: &str| {
-            let path = self.dir.join(name);
-            json!({"action": action, "path": path.to_string_lossy()})
-        };
-        let mut actions: Vec<_> = plan.replacements.iter().map(replacement_json).collect();
-        let indexes = plan.segments_to_reindex.iter().map(|log| index_file_name(*log));
-        actions.extend(indexes.map(|name| action("rebuild_index", &name)));
-        actions.extend(
-            plan.new_empty_segment_offset
-                .map(|begin| action("create_segment", &segment_file_name(begin))),
-        );
-        if let Some(manifest) = &plan.new_manifest {
-            let mut item = action("move_mark", names::MANIFEST_FILE);
-            item["segment"] = json!(manifest.mark.segment);
-            item["position"] = json!(manifest.mark.position);
-            item["next_offset"] = json!(manifest.mark.next_offset);
-            actions.push(item);
-        }
-        actions.extend(
-            plan.gap_files_to_create.iter().map(|gap| action("record_gap", &gap_file_name(gap))),
-        );
-        let quarantined = self.quarantined.iter().flatten().map(|path| path.to_string_lossy());
-        json!({
-            "path": self.dir.to_string_lossy(),
-            "applied": self.quarantined.is_some(),
-            "actions": actions,
-            "lost": plan.lost_offsets,
-            "left": plan.unresolved_problems,
-            "quarantined": Value::from_iter(quarantined),
-        })
-    }
-}
-
-fn replacement_json(replacement: &FileReplacement) -> Value {
-    let action = match (replacement.is_truncation(), replacement.salvaged_runs.is_empty()) {
-        (true, _) => "cut",
-        (_, true) => "quarantine",
-        _ => "salvage",
-    };
-    let segments = replacement.salvaged_runs.iter().map(|run| {
-        json!({
-            "file": segment_file_name(run.offsets.start),
-            "from_position": run.byte_range.start,
-            "to_position": run.byte_range.end,
-            "batches": run.batches,
-            "first_offset": run.offsets.start,
-            "last_offset": run.offsets.end - 1,
-        })
-    });
-    json!({
-        "action": action,
-        "path": replacement.path.to_string_lossy(),
-        "why": replacement.reason,
-        "bytes": replacement.original_len,
-        "segments": Value::from_iter(segments),
-    })
-}
-
-impl std::fmt::Display for PartitionRepairReport {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let dir = EscapedPath(&self.dir);
-        let state = match (self.plan.deferral, &self.quarantined) {
-            (Some(Deferral::ToBroker), _) => "damaged, left for the broker to repair",
-            (Some(Deferral::ToOperator), _) => {
-                "damaged, left unchanged because the end of the log depends on a misplaced file"
-            }
-            _ if self.plan.is_empty() => "nothing to repair",
-            (None, None) => "needs repair; run with --apply to make these changes",
-            (None, Some(_)) => "repaired",
-        };
-        let is_damaged = self.plan.deferral.is_some() || !self.plan.is_empty();
-        let names = TopicNames::in_parentheses(self.names.as_deref().filter(|_| is_damaged));
-        writeln!(f, "{dir}{names}: {state}")?;
-        for line in self.plan.describe_steps() {
-            writeln!(f, "    {line}")?;
-        }
-        for OffsetRange { from, to } in &self.plan.lost_offsets {
-            match to {
-                Some(to) => writeln!(f, "    offsets {from} to {} cannot be recovered", to - 1)?,
-                None => writeln!(f, "    offsets {from} and later cannot be recovered")?,
-            }
-        }
-        for line in &self.plan.unresolved_problems {
-            writeln!(f, "    {line}")?;
-        }
-        for path in self.quarantined.iter().flatten() {
-            writeln!(f, "    quarantined: {}", EscapedPath(path))?;
-        }
-        Ok(())
-    }
-}
-
 /// The result of a repair, or of planning one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repair {
@@ -342,7 +231,7 @@ pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
         Ok(RepairOutcome::Finished(done)) => {
             let PartitionRepairReport { plan, quarantined, .. } = *done;
             Ok(Repair {
-                needed: plan.deferral.is_some() || !plan.is_empty(),
+                needed: plan.is_needed(),
                 lost: plan.lost_offsets.iter().map(|lost| (lost.from, lost.to)).collect(),
                 left: plan.unresolved_problems,
                 quarantined: quarantined.unwrap_or_default(),

@@ -13,7 +13,7 @@ use corelog_format::{BatchHeader, Manifest, Mark, gap_file_name, segment_file_na
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::durable_mark::{self, DurableState};
-use crate::scan::index_check::{IndexChecker, IndexState};
+use crate::scan::index_check::{IndexChecker, IndexState, IndexStatus};
 use crate::scan::tiered::TieringState;
 use crate::scan::visible_start::visible_start;
 use crate::scan::walk::{Flow, SegmentExpectations, Verdict, WalkEvent, walk};
@@ -42,7 +42,7 @@ struct SegmentScan {
     /// Whether the file has more than `BATCH_RUNS_PER_FILE_MAX` runs.
     is_too_fragmented: bool,
     file_len: u64,
-    index: IndexState,
+    index: IndexStatus,
     /// The end offset of the last batch whose timestamp is not later than its predecessor's.
     last_time_regression_end_offset: Option<u64>,
     /// Whether a batch ends exactly at the durable mark's position and offset.
@@ -65,13 +65,6 @@ pub(crate) struct FileReplacement {
     pub(crate) salvaged_runs: Vec<ContiguousBatchRun>,
     /// A description of the first damage.
     pub(crate) reason: String,
-}
-
-impl FileReplacement {
-    /// Whether the replacement only truncates the file.
-    pub(crate) fn is_truncation(&self) -> bool {
-        matches!(&self.salvaged_runs[..], [run] if run.byte_range.start == 0 && run.offsets.start == self.offset_in_name)
-    }
 }
 
 /// The changes that repair a partition.
@@ -126,21 +119,18 @@ impl RepairPlan {
         RepairPlan::deferred(Deferral::ToBroker, unresolved)
     }
 
+    /// Whether the partition needs a repair, by this plan or by someone else.
+    pub(crate) fn is_needed(&self) -> bool {
+        self.deferral.is_some() || !self.is_empty()
+    }
+
     /// Whether the plan changes nothing.
     pub(crate) fn is_empty(&self) -> bool {
-        let RepairPlan {
-            replacements,
-            segments_to_reindex: reindex,
-            new_empty_segment_offset: empty_segment,
-            new_manifest: manifest,
-            gap_files_to_create: gaps,
-            ..
-        } = self;
-        gaps.is_empty()
-            && replacements.is_empty()
-            && reindex.is_empty()
-            && empty_segment.is_none()
-            && manifest.is_none()
+        self.gap_files_to_create.is_empty()
+            && self.replacements.is_empty()
+            && self.segments_to_reindex.is_empty()
+            && self.new_empty_segment_offset.is_none()
+            && self.new_manifest.is_none()
     }
 }
 
@@ -222,7 +212,7 @@ pub(crate) fn plan_repair(
         time_regression_end = time_regression_end.max(scan.last_time_regression_end_offset);
         damaged_names.extend((!scan.is_clean()).then_some(named_offset));
         if scan.record_if_unrepairable(&mut plan, segment) || scan.is_clean() {
-            if scan.index != IndexState::Ok && !scan.batch_runs.is_empty() {
+            if scan.index.state != IndexState::Ok && !scan.batch_runs.is_empty() {
                 if scan.index.is_faulty() { &mut plan.segments_to_reindex } else { &mut pending }
                     .push(named_offset);
             }
@@ -373,7 +363,7 @@ fn scan_segment(
         batch_runs: Vec::new(),
         is_too_fragmented: false,
         file_len: source.len(),
-        index: IndexState::Missing,
+        index: IndexStatus::default(),
         last_time_regression_end_offset: None,
         has_batch_ending_at_durable_mark: false,
         first_damage: None,
@@ -388,7 +378,7 @@ fn scan_segment(
     };
     let walked = walk(&mut source, expectations, &mut |event| {
         match event {
-            WalkEvent::Batch { position: at, batch, non_damage_findings: findings } => {
+            WalkEvent::Batch { position: at, batch, findings } => {
                 let header = batch.header();
                 index.check_batch(at, header);
                 scan.add_batch(at, header, mark, taken);
@@ -511,54 +501,6 @@ impl RepairPlan {
         if from < next_offset {
             self.lost_offsets.push(OffsetRange { from, to: Some(next_offset) });
         }
-    }
-
-    /// Describes the steps of the plan, one per line.
-    pub(crate) fn describe_steps(&self) -> Vec<String> {
-        let mut lines = Vec::new();
-        for replacement in &self.replacements {
-            let path = EscapedPath(&replacement.path);
-            lines.push(format!("{path}: {}", replacement.reason));
-            lines.push(format!(
-                "{path}: quarantine the original ({} bytes)",
-                replacement.original_len
-            ));
-            for run in &replacement.salvaged_runs {
-                let name = segment_file_name(run.offsets.start);
-                let kept = &run.byte_range;
-                let from = run.offsets.start;
-                let to = run.offsets.end - 1;
-                lines.push(format!(
-                    "{path}: keep bytes {} to {} as {name}: {} batches, offsets {from} to {to}",
-                    kept.start, kept.end, run.batches
-                ));
-            }
-            if replacement.salvaged_runs.is_empty() {
-                lines.push(format!("{path}: no readable batches, so it is not replaced"));
-            }
-        }
-        for log in &self.segments_to_reindex {
-            lines.push(format!("{}: rebuild the index", segment_file_name(*log)));
-        }
-        if let Some(begin) = self.new_empty_segment_offset {
-            let name = segment_file_name(begin);
-            lines.push(format!("{name}: create an empty segment so that no offset is reused"));
-        }
-        for gap in &self.gap_files_to_create {
-            lines.push(format!(
-                "{}: record the gap so that consumers can continue after it",
-                gap_file_name(gap)
-            ));
-        }
-        if let Some(manifest) = &self.new_manifest {
-            let Mark { segment, position, next_offset, .. } = manifest.mark;
-            lines.push(format!(
-                "manifest: move the durable mark to byte {position} of {}, next offset \
-                 {next_offset}",
-                segment_file_name(segment)
-            ));
-        }
-        lines
     }
 }
 

@@ -2,12 +2,14 @@
 
 pub(crate) mod args;
 mod histogram;
-mod json;
+pub(crate) mod json;
 mod svg;
 mod text_charts;
 mod time_series;
 
 use corelog_format::{BatchHeader, Frame};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::failure::{EscapedPath, Failure};
 use crate::output::{destination, render};
@@ -53,10 +55,11 @@ impl Default for ByteFrequencies {
 }
 
 /// The unit of a histogram's values.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
 enum Unit {
     Bytes,
-    Micros,
+    Microseconds,
     Messages,
 }
 
@@ -172,11 +175,11 @@ impl Stats {
             ("batch_bytes", "batch size", Unit::Bytes, &self.batch_sizes),
             ("batch_messages", "messages per batch", Unit::Messages, &self.messages_per_batch),
             ("payload_bytes", "payload size", Unit::Bytes, &self.payload_sizes),
-            ("gap_us", "time between batches", Unit::Micros, &self.batch_intervals_us),
+            ("gap_us", "time between batches", Unit::Microseconds, &self.batch_intervals_us),
             (
                 "delay_us",
                 "producer-to-server delay",
-                Unit::Micros,
+                Unit::Microseconds,
                 &self.producer_to_server_delays_us,
             ),
         ]
@@ -193,7 +196,7 @@ impl Unit {
     fn format_value(self, value: u64) -> String {
         match self {
             Unit::Bytes => crate::output::units::HumanBytes(value).to_string(),
-            Unit::Micros => crate::output::units::HumanDuration(value).to_string(),
+            Unit::Microseconds => crate::output::units::HumanDuration(value).to_string(),
             Unit::Messages => value.to_string(),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::{Stats, Unit};
+use super::Stats;
 use crate::output::json::DynWriter;
 use crate::output::style::{Colour, Style};
 use crate::output::time::UtcTimestamp;
@@ -113,17 +113,6 @@ fn bar(count: u64, max: u64) -> String {
         bar.push(HORIZONTAL_BLOCKS[eighths % 8 - 1]);
     }
     bar
-}
-
-impl Unit {
-    /// Returns the name of the unit in JSON output.
-    pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Unit::Bytes => "bytes",
-            Unit::Micros => "microseconds",
-            Unit::Messages => "messages",
-        }
-    }
 }
 
 #[cfg(test)]

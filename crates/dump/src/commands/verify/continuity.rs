@@ -6,9 +6,9 @@ use std::path::Path;
 use corelog_format::{Manifest, segment_file_name};
 
 use crate::commands::verify::deleted_damage::downgrade_faults;
-use crate::commands::verify::report::{
-    ExpectedOrFoundValue, NonDamageFinding, SegmentFault, SegmentReport,
-};
+use crate::commands::verify::report::ExpectedOrFoundValue::{Nothing, Number, Words};
+use crate::commands::verify::report::{SegmentFault, SegmentReport};
+use crate::output::finding::Finding;
 use crate::scan::durable_mark::DurableState;
 use crate::scan::tiered::TieringState;
 use crate::scan::walk::Verdict;
@@ -61,11 +61,7 @@ pub(crate) fn check_continuity(
     true => "the segment was evicted; keep the file until the broker has verified its object".to_owned(),
     false => format!("the whole segment is below the first retained offset {first_retained}"),
 };
-                report.non_damage_findings.push(NonDamageFinding {
-                    kind: "not_retained",
-                    position_and_offset: None,
-                    detail,
-                });
+                report.findings.push(Finding::new("not_retained", detail));
             }
         }
     }
@@ -89,10 +85,7 @@ pub(crate) fn check_continuity(
 /// Creates the fault for a segment whose successor does not start where the segment ends.
 fn discontinuity_fault(report: &SegmentReport, start_offset: Option<u64>) -> SegmentFault {
     let end_offset = report.next_offset();
-    let to_value =
-        |n: Option<u64>| n.map_or(ExpectedOrFoundValue::Nothing, ExpectedOrFoundValue::Number);
-    let expected = to_value(end_offset);
-    let found = to_value(start_offset);
+    let values = (end_offset.map_or(Nothing, Number), start_offset.map_or(Nothing, Number));
     let detail = match (end_offset, start_offset) {
         (Some(end_offset), Some(start_offset)) => {
             format!(
@@ -102,18 +95,7 @@ fn discontinuity_fault(report: &SegmentReport, start_offset: Option<u64>) -> Seg
         _ => "the next segment is not contiguous with this one".to_string(),
     };
     let position = report.file_bytes - report.trailing_zero_bytes;
-    let offset = end_offset;
-    let field = "next_segment";
-    let resumes_at = None;
-    SegmentFault {
-        position,
-        offset,
-        field,
-        expected,
-        found,
-        detail,
-        next_valid_position_and_offset: resumes_at,
-    }
+    SegmentFault::new(position, end_offset, "next_segment", values, detail)
 }
 
 /// Adds a fault if the durable mark is at the start of a segment but the preceding batches end
@@ -142,17 +124,18 @@ fn check_log_reaches_durable_mark(
     let start_offset = mark.segment;
     let report = &mut reports[last_with_data];
     report.verdict = Verdict::Corrupt;
-    report.faults.push(SegmentFault {
-        position: report.file_bytes - report.trailing_zero_bytes,
-        offset: Some(end_offset),
-        field: "next_segment",
-        expected: ExpectedOrFoundValue::Number(start_offset),
-        found: ExpectedOrFoundValue::Number(end_offset),
-        detail: format!(
-            "the log ends before offset {end_offset}, but offsets before {start_offset} were durable"
-        ),
-        next_valid_position_and_offset: None,
-    });
+    let position = report.file_bytes - report.trailing_zero_bytes;
+    let values = (Number(start_offset), Number(end_offset));
+    let detail = format!(
+        "the log ends before offset {end_offset}, but offsets before {start_offset} were durable"
+    );
+    report.faults.push(SegmentFault::new(
+        position,
+        Some(end_offset),
+        "next_segment",
+        values,
+        detail,
+    ));
 }
 
 /// Whether a segment that starts at `offset` exists now but is not in `reports`, because it was
@@ -186,15 +169,9 @@ pub(super) fn current_first_offset(dir: &Path) -> u64 {
 fn missing_segment_report(path: &Path, offset: u64) -> SegmentReport {
     let mut report = SegmentReport::new(path, Some(offset));
     report.verdict = Verdict::Corrupt;
-    report.faults.push(SegmentFault {
-        position: 0,
-        offset: Some(offset),
-        field: MISSING_SEGMENT_FIELD,
-        expected: ExpectedOrFoundValue::Words("present".to_string()),
-        found: ExpectedOrFoundValue::Words("missing".to_string()),
-        detail: "the manifest refers to this segment, but the file is missing".to_string(),
-        next_valid_position_and_offset: None,
-    });
+    let values = (Words("present".to_owned()), Words("missing".to_owned()));
+    let detail = "the manifest refers to this segment, but the file is missing".to_owned();
+    report.faults.push(SegmentFault::new(0, Some(offset), MISSING_SEGMENT_FIELD, values, detail));
     report
 }
 

@@ -4,7 +4,8 @@
 use corelog_format::Mark;
 
 use super::continuity::MISSING_SEGMENT_FIELD;
-use super::report::{NonDamageFinding, SegmentFault, SegmentReport};
+use super::report::{SegmentFault, SegmentReport};
+use crate::output::finding::{BatchPosition, Finding};
 use crate::scan::walk::Verdict;
 
 /// Downgrades the faults that are wholly below `visible_start`. A file without another fault
@@ -19,8 +20,8 @@ pub(super) fn downgrade_faults(reports: &mut Vec<SegmentReport>, visible_start: 
             return true;
         };
         let is_deleted = |fault: &SegmentFault| {
-            let resumes_with = fault.next_valid_position_and_offset.map(|(_, offset)| offset);
-            let end = resumes_with.or_else(|| bases.iter().copied().filter(|it| *it > base).min());
+            let end =
+                fault.resumes_with.or_else(|| bases.iter().copied().filter(|it| *it > base).min());
             fault.offset.zip(end).is_some_and(|(from, to)| from < deleted_end && to <= deleted_end)
         };
         let deleted = report.faults.extract_if(is_deleted);
@@ -30,9 +31,11 @@ pub(super) fn downgrade_faults(reports: &mut Vec<SegmentReport>, visible_start: 
             report.lost_offsets.clear();
         }
         for fault in &deleted {
-            report.non_damage_findings.push(NonDamageFinding {
+            report.findings.push(Finding {
                 kind: "only_deleted_messages_affected",
-                position_and_offset: fault.offset.map(|offset| (fault.position, offset)),
+                batch: fault
+                    .offset
+                    .map(|offset| BatchPosition { position: fault.position, offset }),
                 detail: format!("only deleted messages are affected: {}", fault.detail),
             });
         }

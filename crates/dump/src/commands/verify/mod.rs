@@ -3,38 +3,37 @@
 
 pub(crate) mod args;
 pub(crate) mod continuity;
+pub(crate) mod data_dir_report;
 mod deleted_damage;
 pub(crate) mod parallel;
 pub(crate) mod partition_report;
 pub(crate) mod report;
 pub(crate) mod segment_report;
 mod startup_files;
-mod summary;
+pub(crate) mod summary;
 pub(crate) mod verdicts;
 
 use std::io::Write;
 use std::sync::OnceLock;
 
-use corelog_format::JOURNAL_DIR;
 use corelog_format::names;
 
 use self::args::VerifyArgs;
-use self::partition_report::PartitionReport;
+use self::data_dir_report::DataDirReport;
+use self::partition_report::{PartitionJson, PartitionReport};
 use self::report::SegmentReport;
 use self::segment_report::segment_report;
 use self::summary::VerifySummary;
-use crate::commands::journal;
 use crate::commands::topic_args::{add_names_from_catalogs, report_discovery_problems};
 use crate::failure::{EscapedPath, Failure};
-use crate::output::json;
+use crate::output::json::ListWriter;
 use crate::output::line_wrap::WrappedLine;
 use crate::scan::durable_mark::{DurableState, ManifestProblem, report_manifest_problem};
 use crate::scan::journal::backlog::Backlog;
-use crate::scan::journal::directory::Journals;
 use crate::scan::metadata_files;
 use crate::scan::partition_watcher::PartitionWatcher;
 use crate::scan::visible_start::visible_start;
-use crate::scan::walk::{Verdict, VerificationLevel};
+use crate::scan::walk::VerificationLevel;
 use crate::session::Session;
 use crate::source::AccessOptions;
 use crate::source::discover::{self, AcceptedInputs, Discovery, Partition, Segment};
@@ -102,9 +101,6 @@ fn discover_selected(VerifyArgs { paths, topics, .. }: &VerifyArgs) -> Discovery
 
 /// Verifies the segments of all partitions. Memory use grows with the number of segments in a
 /// partition, not with their size, and for JSON output with the number of partitions.
-///
-/// A damaged catalog affects the exit code only in the data directories that the user named. The
-/// same holds for a damaged journal, unless partitions may have lost batches in it.
 pub(crate) fn run(session: &mut Session, args: &VerifyArgs) -> Result<(), Failure> {
     let found = discover_selected(args);
     let named_data_dirs = found.data_dirs.clone();
@@ -115,115 +111,48 @@ pub(crate) fn run(session: &mut Session, args: &VerifyArgs) -> Result<(), Failur
         parallel_jobs: jobs.map_or(1, usize::from),
         reports_backlogs: true,
     };
-    let mut separator = "\n";
-    let mut partitions_json: Vec<u8> = Vec::new();
+    let mut list = ListWriter::begin(&mut session.out, args.json, "files")?;
+    let mut partitions_json = Vec::new();
     let mut summary = VerifySummary::default();
     let mut data_dirs = named_data_dirs.clone();
-    if args.json {
-        write!(session.out, "{{\"schema\":1,\"files\":[")?;
-    }
     let watcher = &mut PartitionWatcher::new(partitions);
-    verify_each_partition(
-        session,
-        watcher,
-        partitions,
-        options,
-        &mut |session, reports, partition_info| {
-            summary.add(&reports, &partition_info);
-            data_dirs.extend(partition_info.data_dir());
-            if partition_info.is_damaged_with(&reports) {
-                session.record_damage();
-                if let Some(names) = partition_info.names.as_ref().filter(|_| !args.json) {
-                    let subject = format!("damaged   {}", EscapedPath(&partition_info.path));
-                    writeln!(session.out, "{}", WrappedLine(subject, names.to_string()))?;
-                }
-            }
-            for report in &reports {
-                if args.json {
-                    write!(session.out, "{separator}")?;
-                    separator = ",\n";
-                    json::write(&mut session.out, &report::json(report))?;
-                } else {
-                    write!(session.out, "{report}")?;
-                }
-            }
-            if args.json {
-                partitions_json.extend_from_slice(if partitions_json.is_empty() {
-                    b"\n"
-                } else {
-                    b",\n"
-                });
-                json::write(&mut partitions_json, &partition_report::json(&partition_info))?;
-            } else {
-                write!(session.out, "{partition_info}")?;
-            }
-            Ok(())
-        },
-    )?;
-    let data_dirs: Vec<_> =
-        data_dirs.iter().filter_map(|path| metadata_files::read_data_dir_files(path)).collect();
-    let mut named = data_dirs.iter().filter(|data_dir| named_data_dirs.contains(&data_dir.path));
-    let is_incomplete = data_dirs.iter().any(|data_dir| data_dir.incomplete_backup.is_some());
-    if is_incomplete
-        || named
-            .any(|data_dir| data_dir.catalog_damage.is_some() || data_dir.clock.is_unrecoverable())
-    {
-        session.record_damage();
-    }
-    let mut checked = Vec::new();
-    for data_dir in &data_dirs {
-        let is_named = named_data_dirs.contains(&data_dir.path);
-        let mut dir_journals = Vec::new();
-        if is_named || partitions.iter().any(|partition| partition.has_all_segments) {
-            dir_journals = Journals::in_dir(session, &data_dir.path.join(JOURNAL_DIR))?
-                .all_with_placeholders_for_missing(data_dir.catalog.journal_count);
-        }
-        for one in &dir_journals {
-            journal::report::report_unreadable(session, one)?;
-            if one.has_lost_synced_records() || is_named && one.verdict() != Verdict::Clean {
-                session.record_damage();
-            }
-        }
-        let faults = if is_named {
-            startup_files::check_startup_files(session, data_dir, &dir_journals)?
-        } else {
-            Vec::new()
-        };
-        if !faults.is_empty() {
+    verify_each_partition(session, watcher, partitions, options, &mut |session, files, whole| {
+        summary.add(&files, &whole);
+        data_dirs.extend(whole.data_dir());
+        if whole.is_damaged_with(&files) {
             session.record_damage();
+            if let Some(names) = whole.names.as_ref().filter(|_| !args.json) {
+                let subject = format!("damaged   {}", EscapedPath(&whole.path));
+                writeln!(session.out, "{}", WrappedLine(subject, names.to_string()))?;
+            }
         }
-        checked.push((data_dir, dir_journals, faults));
+        for mut report in files {
+            if args.json {
+                report.list_omitted_counts();
+            }
+            list.write_report(&mut session.out, &report)?;
+        }
+        match args.json {
+            true => partitions_json.push(PartitionJson::from(whole)),
+            false => write!(session.out, "{whole}")?,
+        }
+        Ok(())
+    })?;
+
+    let has_whole_partitions = partitions.iter().any(|it| it.has_all_segments);
+    let mut checked = Vec::new();
+    for files in data_dirs.iter().filter_map(|path| metadata_files::read_data_dir_files(path)) {
+        let is_named = named_data_dirs.contains(&files.path);
+        checked.push(DataDirReport::check(session, files, is_named, has_whole_partitions)?);
     }
     if args.json {
-        write!(session.out, "],\n\"partitions\":[")?;
-        session.out.write_all(&partitions_json)?;
-        write!(session.out, "],\n\"data\":[")?;
-        for (number, (data_dir, journals, faults)) in checked.into_iter().enumerate() {
-            write!(session.out, "{}", if number == 0 { "\n" } else { ",\n" })?;
-            let mut object = partition_report::data_dir_json(data_dir);
-            if !journals.is_empty() {
-                object["journals"] =
-                    journals.iter().map(|one| journal::report::json(one)).collect();
-            }
-            if !faults.is_empty() {
-                object["faults"] = serde_json::json!(faults);
-            }
-            json::write(&mut session.out, &object)?;
-        }
-        write!(session.out, "],\n\"summary\":")?;
-        json::write(&mut session.out, &summary)?;
-        writeln!(session.out, "}}")?;
+        list.write_next_list(&mut session.out, "partitions", partitions_json)?;
+        list.write_next_list(&mut session.out, "data", checked)?;
+        list.end_with_summary(&mut session.out, &summary)?;
     } else {
-        for (data_dir, journals, faults) in checked {
-            journals.iter().try_for_each(|one| write!(session.out, "{one}"))?;
-            write!(session.out, "{data_dir}")?;
-            for fault in faults {
-                writeln!(session.out, "corrupt   {}: {fault}", EscapedPath(&data_dir.path))?;
-            }
-        }
+        checked.iter().try_for_each(|report| write!(session.out, "{report}"))?;
         // A single file needs no summary after its verdict.
-        let has_directory =
-            !named_data_dirs.is_empty() || partitions.iter().any(|it| it.has_all_segments);
+        let has_directory = !named_data_dirs.is_empty() || has_whole_partitions;
         if has_directory || partitions.iter().flat_map(|it| &it.segments).count() > 1 {
             summary.print(session)?;
         }
@@ -339,7 +268,7 @@ impl<'w> PartitionResults<'w> {
             let why = format!("{} bytes could not be read", report.unreadable_bytes);
             self.failures.push((segment, Failure::unusable_path(&segment.path, why)));
         }
-        let first = report.faults.items().first();
+        let first = report.faults.items.first();
         self.segment_rename_suggestions.extend(
             first.and_then(|it| {
                 export::hint_to_rename_possible_export(segment, it.position, it.field)

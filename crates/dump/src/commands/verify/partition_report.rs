@@ -1,26 +1,28 @@
-//! The report of `verify` on a partition as a whole, and on the data directory that contains it.
+//! The report of `verify` on a partition as a whole.
 
 use std::fmt::{self, Display};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use corelog_format::{Manifest, OffsetFileError};
+use corelog_format::{Manifest, Mark, OffsetFileError};
+use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use crate::commands::verify::continuity::{
     current_first_offset, was_segment_created_since_listing,
 };
 use crate::commands::verify::report::SegmentReport;
 use crate::failure::EscapedPath;
+use crate::output::finding::Finding;
+use crate::output::json;
 use crate::output::line_wrap::WrappedLine;
-use crate::output::topic_names::TopicNames;
+use crate::output::topic_names::{self, TopicNames};
 use crate::scan::durable_mark::DurableState;
 use crate::scan::gap_detection::AcceptedLosses;
 use crate::scan::journal::backlog::{Backlog, RecordSummary};
 use crate::scan::metadata_files::{
-    self, DataDirFiles, IggyConsumerOffsets, SlotState, StoredOffsets, TwoSlotRecord,
+    self, IggyConsumerOffsets, RecordStatus, StoredOffsets, TwoSlotRecord,
 };
 use crate::scan::tiered::TieringState;
 use crate::scan::walk::Verdict;
@@ -30,11 +32,26 @@ use crate::source::discover::Partition;
 /// listed.
 const ITEMS_PER_LIST_MAX: usize = 1_000;
 
-/// The offsets `from..to`. `to` is `None` if the end is unknown.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+/// The offsets `from..to`. `to` is null if the end is unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct OffsetRange {
     pub(crate) from: u64,
     pub(crate) to: Option<u64>,
+}
+
+impl From<&Range<u64>> for OffsetRange {
+    fn from(offsets: &Range<u64>) -> OffsetRange {
+        OffsetRange { from: offsets.start, to: Some(offsets.end) }
+    }
+}
+
+impl Display for OffsetRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.to {
+            Some(to) => write!(f, "offsets {} to {}", self.from, to.saturating_sub(1)),
+            None => write!(f, "offsets {} and later", self.from),
+        }
+    }
 }
 
 impl OffsetRange {
@@ -60,7 +77,7 @@ pub(crate) struct PartitionReport {
     pub(super) accepted_losses: Vec<OffsetRange>,
     /// Offsets that two files hold.
     overlaps: Vec<OffsetRange>,
-    non_damage_findings: Vec<(&'static str, String)>,
+    findings: Vec<Finding>,
     /// The path of the journal, and a summary of the batches that are only in that journal.
     pub(super) backlog: Option<(PathBuf, RecordSummary)>,
     /// Offsets that were synced to a journal and are lost.
@@ -89,7 +106,7 @@ impl PartitionReport {
             offset_gaps: Vec::new(),
             accepted_losses: Vec::new(),
             overlaps: Vec::new(),
-            non_damage_findings: Vec::new(),
+            findings: Vec::new(),
             backlog: None,
             lost_in_journal: Vec::new(),
             bucket_only_offsets: 0..0,
@@ -104,10 +121,7 @@ impl PartitionReport {
             .journal_path_and_summary()
             .map(|(journal, extent)| (journal.to_path_buf(), extent));
         for lost in &backlog.lost_offsets {
-            push_capped(
-                &mut self.lost_in_journal,
-                OffsetRange { from: lost.start, to: Some(lost.end) },
-            );
+            push_capped(&mut self.lost_in_journal, lost.into());
         }
     }
 
@@ -116,7 +130,7 @@ impl PartitionReport {
     pub(crate) fn is_damaged_with(&self, segments: &[SegmentReport]) -> bool {
         segments.iter().any(|it| it.verdict != Verdict::Clean)
             || !self.lost_in_journal.is_empty()
-            || self.non_damage_findings.iter().any(|(what, _)| match *what {
+            || self.findings.iter().any(|finding| match finding.kind {
                 "manifest_damaged" => self.manifest.is_unrecoverable(),
                 "tier_manifest_damaged" => true,
                 what => what.starts_with("consumer_offsets_"),
@@ -144,7 +158,7 @@ impl PartitionReport {
             self.accepted_losses = self.offset_gaps.iter().copied().filter(is_accepted).collect();
         }
         let mut add_findings = |what, problems: Vec<String>| {
-            self.non_damage_findings.extend(problems.into_iter().map(|why| (what, why)));
+            self.findings.extend(problems.into_iter().map(|why| Finding::new(what, why)));
         };
         add_findings("manifest_damaged", self.manifest.problems());
         let tiered = TieringState::read(&self.path);
@@ -259,88 +273,106 @@ fn push_capped(list: &mut Vec<OffsetRange>, one: OffsetRange) {
     }
 }
 
-/// The report as one element of the `partitions` array in the JSON output.
-pub(crate) fn json(report: &PartitionReport) -> Value {
-    let table = report.consumer_offsets.record.value();
-    let findings = report.non_damage_findings.iter().take(ITEMS_PER_LIST_MAX);
-    let findings = findings.map(|(what, detail)| json!({"finding": what, "detail": detail}));
-    let mut object = json!({
-        "path": report.path.to_string_lossy(),
-        "partition_id": report.id,
-        "manifest": manifest_json(&report.manifest),
-        "consumer_offsets": {
-            "state": report.consumer_offsets.record.state_name(),
-            "slots": slots_json(&report.consumer_offsets.record),
-            "entries": table.map(|table| table.entries.len()),
-            "incarnation": table.map(|table| table.incarnation),
-            "reference_files": report.iggy_consumer_offsets.valid_file_count,
-        },
-        "holes": report.offset_gaps,
-        "overlaps": report.overlaps,
-        "ignored": report.ignored_dir_entries[..report.ignored_dir_entries.len().min(ITEMS_PER_LIST_MAX)],
-        "findings": Value::from_iter(findings),
-    });
-    if let Some((journal, extent)) = &report.backlog {
-        object["journal"] = json!(journal.to_string_lossy());
-        object["journal_only"] = json!(extent);
-    }
-    if report.visible_start > 0 {
-        object["visible_start"] = json!(report.visible_start);
-    }
-    if !report.accepted_losses.is_empty() {
-        object["accepted_losses"] = json!(report.accepted_losses);
-    }
-    if !report.bucket_only_offsets.is_empty() {
-        let Range { start, end } = report.bucket_only_offsets;
-        object["bucket_only"] = json!(OffsetRange { from: start, to: Some(end) });
-    }
-    object
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct PartitionJson {
+    #[serde(serialize_with = "json::lossy_path")]
+    path: PathBuf,
+    #[serde(flatten, serialize_with = "topic_names::serialize_shared")]
+    names: Option<Arc<TopicNames>>,
+    partition_id: Option<u64>,
+    manifest: ManifestJson,
+    consumer_offsets: ConsumerOffsetsJson,
+    /// Offsets that no readable batch holds, although later offsets exist or were durable.
+    holes: Vec<OffsetRange>,
+    /// Offsets that two files hold.
+    overlaps: Vec<OffsetRange>,
+    ignored: Vec<String>,
+    findings: Vec<Finding>,
+    /// The file that holds `journal_only`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    journal: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    journal_only: Option<RecordSummary>,
+    /// The messages below it are deleted, although they may still be stored.
+    #[serde(skip_serializing_if = "json::is_zero")]
+    visible_start: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    accepted_losses: Vec<OffsetRange>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bucket_only: Option<OffsetRange>,
 }
 
-fn manifest_json(stored: &TwoSlotRecord<Manifest>) -> Value {
-    let mut object = json!({"state": stored.state_name(), "slots": slots_json(stored)});
-    if let Some(manifest) = stored.value() {
-        object["incarnation"] = json!(manifest.incarnation);
-        object["first_offset"] = json!(manifest.first_offset);
-        object["adopted_end"] = json!(manifest.adopted_end);
-        object["mark"] = json!({
-            "segment": manifest.mark.segment,
-            "position": manifest.mark.position,
-            "next_offset": manifest.mark.next_offset,
-            "last_timestamp": manifest.mark.last_timestamp,
-        });
-    }
-    object
+#[derive(Serialize, JsonSchema)]
+struct ManifestJson {
+    #[serde(flatten)]
+    status: RecordStatus,
+    #[serde(flatten)]
+    value: Option<ManifestValue>,
 }
 
-fn slots_json<T>(stored: &TwoSlotRecord<T>) -> Value {
-    let TwoSlotRecord::Slots(both, _) = stored else { return json!([]) };
-    Value::from_iter(both.iter().map(|slot| match slot {
-        SlotState::Empty => json!({"state": "empty"}),
-        SlotState::Valid(sequence) => json!({"state": "valid", "sequence": sequence}),
-        SlotState::Damaged(why) => json!({"state": "damaged", "detail": why}),
-    }))
+#[derive(Serialize, JsonSchema)]
+struct ManifestValue {
+    incarnation: u64,
+    first_offset: u64,
+    adopted_end: u64,
+    #[serde(with = "DurableMark")]
+    mark: Mark,
 }
 
-/// A data directory as one element of the `data` array in the JSON output.
-pub(crate) fn data_dir_json(data_dir: &DataDirFiles) -> Value {
-    let mut object = json!({
-        "path": data_dir.path.to_string_lossy(),
-        "lock": data_dir.lock.as_str(),
-        "clock": {
-            "state": data_dir.clock.state_name(),
-            "slots": slots_json(&data_dir.clock),
-            "ceiling_us": data_dir.clock.value().map(|clock| clock.ceiling_us),
-        },
-        "catalog_bytes": data_dir.catalog_file_len,
-    });
-    if let Some(damage) = &data_dir.catalog_damage {
-        object["catalog_damage"] = json!(damage);
+#[derive(Serialize, JsonSchema)]
+#[serde(remote = "Mark")]
+struct DurableMark {
+    segment: u64,
+    position: u64,
+    next_offset: u64,
+    last_timestamp: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ConsumerOffsetsJson {
+    #[serde(flatten)]
+    status: RecordStatus,
+    entries: Option<usize>,
+    incarnation: Option<u64>,
+    /// The number of valid offset files of an Iggy server.
+    reference_files: u64,
+}
+
+impl From<PartitionReport> for PartitionJson {
+    fn from(report: PartitionReport) -> PartitionJson {
+        let table = report.consumer_offsets.record.value();
+        let manifest = report.manifest.value().map(
+            |&Manifest { incarnation, first_offset, adopted_end, mark, .. }| ManifestValue {
+                incarnation,
+                first_offset,
+                adopted_end,
+                mark,
+            },
+        );
+        PartitionJson {
+            path: report.path,
+            names: report.names,
+            partition_id: report.id,
+            manifest: ManifestJson { status: report.manifest.status(), value: manifest },
+            consumer_offsets: ConsumerOffsetsJson {
+                status: report.consumer_offsets.record.status(),
+                entries: table.map(|table| table.entries.len()),
+                incarnation: table.map(|table| table.incarnation),
+                reference_files: report.iggy_consumer_offsets.valid_file_count,
+            },
+            holes: report.offset_gaps,
+            overlaps: report.overlaps,
+            ignored: report.ignored_dir_entries.into_iter().take(ITEMS_PER_LIST_MAX).collect(),
+            findings: report.findings.into_iter().take(ITEMS_PER_LIST_MAX).collect(),
+            journal: report.backlog.as_ref().map(|(path, _)| path.to_string_lossy().into_owned()),
+            journal_only: report.backlog.map(|(_, summary)| summary),
+            visible_start: report.visible_start,
+            accepted_losses: report.accepted_losses,
+            bucket_only: Some(&report.bucket_only_offsets)
+                .filter(|it| !it.is_empty())
+                .map(Into::into),
+        }
     }
-    if data_dir.incomplete_backup.is_some() {
-        object["incomplete_backup"] = json!(true);
-    }
-    object
 }
 
 /// The report as text: one line each for the visible start, the journal backlog and every problem.
@@ -356,45 +388,21 @@ impl Display for PartitionReport {
             writeln!(f, "{}", WrappedLine(format!("journal   {path}"), details))?;
         }
         if !self.bucket_only_offsets.is_empty() {
-            let first = self.bucket_only_offsets.start;
-            let last = self.bucket_only_offsets.end - 1;
-            let details = format!("offsets {first} to {last} only in the bucket, not checked");
+            let offsets = OffsetRange::from(&self.bucket_only_offsets);
+            let details = format!("{offsets} only in the bucket, not checked");
             writeln!(f, "{}", WrappedLine(format!("bucket    {path}"), details))?;
         }
         for (what, list) in
             [("lost or unreadable", &self.offset_gaps), ("stored twice", &self.overlaps)]
         {
-            for range @ OffsetRange { from, to } in list {
+            for range in list {
                 let note =
                     if self.accepted_losses.contains(range) { " (accepted loss)" } else { "" };
-                match to {
-                    Some(to) => {
-                        writeln!(f, "          {path}: offsets {from} to {} {what}{note}", to - 1)?
-                    }
-                    None => writeln!(f, "          {path}: offsets {from} and later {what}")?,
-                }
+                writeln!(f, "          {path}: {range} {what}{note}")?;
             }
         }
-        for (_, detail) in self.non_damage_findings.iter().take(ITEMS_PER_LIST_MAX) {
+        for Finding { detail, .. } in self.findings.iter().take(ITEMS_PER_LIST_MAX) {
             writeln!(f, "          {path}: finding: {detail}")?;
-        }
-        Ok(())
-    }
-}
-
-/// The problems of a data directory as text. Prints nothing if there are none.
-impl Display for DataDirFiles {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let path = EscapedPath(&self.path);
-        for problem in self.clock.problems() {
-            writeln!(f, "          {path}: finding: the clock record's {problem}")?;
-        }
-        if let Some(backup) = &self.incomplete_backup {
-            writeln!(f, "corrupt   {backup}")?;
-        }
-        if let Some(damage) = &self.catalog_damage {
-            let remedy = "restore a copy, or on a single node run `corelog-broker rebuild-catalog`";
-            writeln!(f, "corrupt   {path}: catalog.redb {damage}; {remedy}")?;
         }
         Ok(())
     }

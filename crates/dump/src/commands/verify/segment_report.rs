@@ -5,9 +5,10 @@ use corelog_format::{BatchHeader, Findings};
 
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::commands::verify::report::{
-    FILE_LOCKED_FINDING_KIND, NonDamageFinding, SegmentFault, SegmentReport, SkippedCheck,
+    FILE_LOCKED_FINDING_KIND, SegmentFault, SegmentReport, SkippedCheck, UncheckedBytes,
 };
 use crate::failure::Failure;
+use crate::output::finding::{BatchPosition, Finding};
 use crate::scan::durable_mark::{DurableState, segment_expectations};
 use crate::scan::index_check::{IndexChecker, IndexState};
 use crate::scan::walk::{
@@ -54,7 +55,7 @@ fn build_report(
     report.level = level;
     let walked = walk_with_verification_level(source, expectations, level, &mut |event| {
         match event {
-            WalkEvent::Batch { position: at, batch, non_damage_findings: findings } => {
+            WalkEvent::Batch { position: at, batch, findings } => {
                 index.check_batch(at, batch.header());
                 report.add_batch(at, batch.header(), findings);
             }
@@ -72,20 +73,20 @@ fn build_report(
     report.trailing_zero_bytes = walked.trailing_zero_bytes;
     report.record_lost_tail();
     if expectations.is_export_file {
-        report.add_finding("export", export::READ_AS_EXPORT_NOTICE.to_owned());
+        report.findings.push(Finding::new("export", export::READ_AS_EXPORT_NOTICE));
     }
     if let Some(failure) = unreadable {
-        report.add_finding("index_unreadable", failure.to_string());
+        report.findings.push(Finding::new("index_unreadable", failure.to_string()));
     }
     if let Some(from) = walked.first_unchecked_position {
         let detail =
             format!("search for valid batches stopped at {from}: too many false candidates");
-        report.add_finding("unchecked", detail);
+        report.findings.push(Finding::new("unchecked", detail));
     }
     report.may_be_written = source.may_be_written();
     if source.is_locked() {
         let detail = "another process has this file locked and may be writing its tail";
-        report.add_finding(FILE_LOCKED_FINDING_KIND, detail.to_string());
+        report.findings.push(Finding::new(FILE_LOCKED_FINDING_KIND, detail));
     }
     report.not_checked =
         skipped_checks(source, expectations, &report, walked.first_unchecked_position);
@@ -101,15 +102,15 @@ fn skipped_checks(
     gave_up_at: Option<u64>,
 ) -> Vec<SkippedCheck> {
     let mut list = Vec::new();
-    let mut add = |kind, range, detail: &str| {
-        list.push(SkippedCheck { kind, byte_range: range, detail: detail.to_string() });
+    let mut add = |what, byte_range, detail: &str| {
+        list.push(SkippedCheck { what, byte_range, detail: detail.to_string() });
     };
     match report.level {
         VerificationLevel::Layout => add("checksums", None, "all checksums (level layout)"),
         VerificationLevel::Batch => add("frame_checksums", None, "frame checksums (level batch)"),
         VerificationLevel::Full => {}
     }
-    if report.index.with_pending_as_stale_or_missing() == IndexState::Missing {
+    if report.index.state == IndexState::Missing {
         add("index", None, "index: the file is missing");
     }
     if expectations.partition_id.is_none() {
@@ -120,26 +121,26 @@ fn skipped_checks(
     }
     for lost in source.unreadable_ranges() {
         let end = lost.end.min(source.len());
-        add("bytes", Some((lost.start, end)), "the device cannot read these bytes");
+        add(
+            "bytes",
+            Some(UncheckedBytes { position: lost.start, end }),
+            "the device cannot read these bytes",
+        );
     }
     if let Some(from) = gave_up_at {
-        let range = Some((from, source.len()));
+        let range = Some(UncheckedBytes { position: from, end: source.len() });
         add("bytes", range, "search for valid batches stopped: too many false candidates");
     }
     list
 }
 
 impl SegmentReport {
-    fn add_finding(&mut self, kind: &'static str, detail: String) {
-        self.non_damage_findings.push(NonDamageFinding { kind, position_and_offset: None, detail });
-    }
-
     fn add_batch(&mut self, at: u64, header: &BatchHeader, findings: Findings) {
         self.batches += 1;
         self.messages += u64::from(header.message_count);
         self.first_offset.get_or_insert(header.base_offset);
         self.last_offset = header.end_offset().map(|end| end - 1);
-        self.record_first_batch_after_fault((at, header.base_offset));
+        self.record_first_batch_after_fault(at, header.base_offset);
         let Findings { deltas_not_index, time_went_back, user_headers_malformed } = findings;
         let anomalies = [
             (deltas_not_index, "deltas_not_index", "offset deltas are not 0, 1, 2, .."),
@@ -151,41 +152,30 @@ impl SegmentReport {
             (user_headers_malformed, "user_headers_malformed", "malformed user headers"),
         ];
         for (_, kind, detail) in anomalies.into_iter().filter(|(is, ..)| *is) {
-            let location = Some((at, header.base_offset));
-            self.non_damage_findings.push(NonDamageFinding {
-                kind,
-                position_and_offset: location,
-                detail: detail.to_string(),
-            });
+            let batch = Some(BatchPosition { position: at, offset: header.base_offset });
+            self.findings.push(Finding { kind, batch, detail: detail.to_owned() });
         }
     }
 
-    /// Records that valid batches resume at `location` (file position and offset), if this is the
-    /// first valid batch after the last fault.
-    fn record_first_batch_after_fault(&mut self, location: (u64, u64)) {
-        let mut lost = None;
-        if let Some(fault) = self
-            .faults
-            .items_mut()
-            .last_mut()
-            .filter(|f| f.next_valid_position_and_offset.is_none())
+    /// Records that valid batches resume at this file position and offset, if this is the first
+    /// valid batch after the last fault.
+    fn record_first_batch_after_fault(&mut self, position: u64, offset: u64) {
+        let Some(fault) = self.faults.items.last_mut().filter(|it| it.resumes_at.is_none()) else {
+            return;
+        };
+        fault.resumes_at = Some(position);
+        fault.resumes_with = Some(offset);
+        if let Some(from) = fault.offset.filter(|from| *from < offset)
+            && self.lost_offsets.len() < LOST_RANGES_MAX
         {
-            fault.next_valid_position_and_offset = Some(location);
-            lost = fault.offset.filter(|from| *from < location.1);
-        }
-        if let Some(from) = lost.filter(|_| self.lost_offsets.len() < LOST_RANGES_MAX) {
-            self.lost_offsets.push(OffsetRange { from, to: Some(location.1) });
+            self.lost_offsets.push(OffsetRange { from, to: Some(offset) });
         }
     }
 
     /// Records an open-ended range of lost offsets if the file is corrupt and no batch follows its
     /// last fault.
     fn record_lost_tail(&mut self) {
-        let last = self
-            .faults
-            .items()
-            .last()
-            .filter(|fault| fault.next_valid_position_and_offset.is_none());
+        let last = self.faults.items.last().filter(|fault| fault.resumes_at.is_none());
         if let (Some(from), Verdict::Corrupt) = (last.and_then(|f| f.offset), self.verdict) {
             self.lost_offsets.push(OffsetRange { from, to: None });
         }

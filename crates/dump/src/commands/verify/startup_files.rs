@@ -14,6 +14,7 @@ use corelog_format::names::{
 };
 use corelog_format::tier::{OWNER_FILE, ObjectError, Owner};
 use phc::PasswordHash;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::verdicts::verdicts;
@@ -31,7 +32,7 @@ const REJOIN_CLUSTER_ADVICE: &str = "start this node in its cluster, which repai
 
 /// A problem with a file that prevents the broker from starting, or from using a partition or its
 /// bucket.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct StartupFileFault {
     /// Relative to the data directory.
     file: String,

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::partition_report::PartitionReport;
@@ -10,8 +11,8 @@ use crate::output::line_wrap::WrappedLine;
 use crate::output::units::PluralizedCount;
 use crate::session::Session;
 
-#[derive(Default, Serialize)]
-pub(super) struct VerifySummary {
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct VerifySummary {
     partitions: u64,
     segments: u64,
     /// Readable messages, in segments and journals.

@@ -70,10 +70,10 @@ pub fn verdicts(dir: &Path) -> Verdicts {
 
 impl FileVerdict {
     fn from_report(report: SegmentReport) -> FileVerdict {
-        let faults = report.faults.items().iter();
+        let faults = report.faults.items.iter();
         FileVerdict {
             faults: faults.map(|fault| (fault.position, fault.detail.clone())).collect(),
-            findings: report.non_damage_findings.items().iter().map(|f| f.detail.clone()).collect(),
+            findings: report.findings.items.iter().map(|f| f.detail.clone()).collect(),
             path: report.path,
             verdict: report.verdict,
             first_offset: report.offset_in_name,

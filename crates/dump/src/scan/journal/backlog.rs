@@ -9,6 +9,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use corelog_format::{JournalRecord, JournalTear, QUARANTINE_DIR, Truncation};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::directory::Journals;
@@ -23,7 +24,8 @@ use crate::source::AccessOptions;
 use crate::source::discover::{self, Partition};
 
 /// Where the batch of a journal record is stored, or why it will not be replayed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum RecordState {
     InSegment,
     /// The batch is only in the journal. The next startup replays it.
@@ -32,26 +34,14 @@ pub(crate) enum RecordState {
     Lost,
     /// The batch is torn, follows a torn batch of its partition, precedes a truncation, or has offsets
     /// that were reassigned after a restore or an accepted loss.
+    #[serde(rename = "not_replayed")]
     SkippedByReplay,
     /// No manifest has the record's incarnation: the partition was deleted or purged, or its
     /// manifest is lost.
+    #[serde(rename = "no_partition")]
     NoMatchingPartition,
     /// The state cannot be determined, because the journal file is not part of a data directory.
     Unknown,
-}
-
-impl RecordState {
-    /// The name used in text and JSON output.
-    pub(crate) const fn as_str(self) -> &'static str {
-        match self {
-            RecordState::InSegment => "in_segment",
-            RecordState::JournalOnly => "journal_only",
-            RecordState::Lost => "lost",
-            RecordState::SkippedByReplay => "not_replayed",
-            RecordState::NoMatchingPartition => "no_partition",
-            RecordState::Unknown => "unknown",
-        }
-    }
 }
 
 /// Simulates the replay of one partition's journal records.
@@ -206,7 +196,7 @@ fn find_log_end_after_durable_mark(
 }
 
 /// The totals and the offset and timestamp ranges of some records of one partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct RecordSummary {
     pub(crate) batches: u64,
     pub(crate) messages: u64,
