@@ -2,7 +2,7 @@
 //! ("windows"). `input`, `kind` and `export` open and identify the files that are named on the
 //! command line.
 //!
-//! A file is memory-mapped where that is safe (`mmap`, guarded by `sigbus`) and read otherwise.
+//! A file is memory-mapped where that is safe (`mmap`) and read otherwise.
 //! O_DIRECT is used on request and for files that an engine has locked (`flock`).
 
 pub(crate) mod discover;
@@ -14,7 +14,6 @@ mod lock_table;
 pub(crate) mod mmap;
 mod read_ahead;
 mod reader;
-pub(crate) mod sigbus;
 #[cfg(test)]
 mod tests;
 mod whole_file_reader;
