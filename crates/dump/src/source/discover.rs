@@ -527,3 +527,7 @@ pub(crate) fn partition_id(dir: &Path) -> Option<u64> {
             .then(|| names::parse_number(dir.file_name()?.to_str()?))?
     })
 }
+
+pub(crate) fn parent_or_current_dir(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}

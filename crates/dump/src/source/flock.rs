@@ -16,6 +16,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use corelog_format::names::LOCK_FILE;
 use corelog_format::{FileKind, parse_file_name};
+use procfs::process::MountInfo;
 use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
 use rustix::io::Errno;
 
@@ -49,7 +50,7 @@ pub(crate) fn flock_status(file: &File, path: &Path) -> FlockStatus {
     let Ok(stat) = statx(file, "", AtFlags::EMPTY_PATH, statx_mask()) else {
         return FlockStatus::Unknown;
     };
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let dir = super::discover::parent_or_current_dir(path);
     let data_dir = data_dir_of_partition(dir).or_else(|| data_dir_of_journals(dir));
     let is_engine_running = data_dir.is_some_and(|it| engine_status(&it) == FlockStatus::Locked);
     let status = cache().look_up(&stat);
@@ -193,16 +194,12 @@ impl Inode {
 }
 
 /// Returns the device number that /proc/locks uses for a mount. On btrfs it differs from the one
-/// that stat reports. A line of `mounts` reads `27 1 254:0 / / rw,relatime - ext4 /dev/vda rw`.
+/// that stat reports. `mounts` is the text of a `mountinfo` file.
 fn device_of_mount(mounts: &str, mount: u64) -> Option<DeviceMajorMinor> {
-    mounts.lines().find_map(|line| {
-        let mut words = line.split_ascii_whitespace();
-        if words.next()?.parse() != Ok(mount) {
-            return None;
-        }
-        let (major, minor) = words.nth(1)?.split_once(':')?;
-        Some((major.parse().ok()?, minor.parse().ok()?))
-    })
+    let mut mounts = mounts.lines().flat_map(MountInfo::from_line);
+    let device = mounts.find(|it| it.mnt_id.try_into() == Ok(mount))?.majmin;
+    let (major, minor) = device.split_once(':')?;
+    Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
 #[cfg(test)]

@@ -8,6 +8,8 @@
 use std::collections::{HashMap, HashSet};
 use std::io::{self, Read};
 
+use procfs::{FromBufRead, Lock, Locks};
+
 /// The bytes of one read. It is less than a page, so that only the end of the table shortens it.
 const PART_BYTES: usize = 3072;
 /// Each further pass reads parts that are this much shorter, which moves their boundaries.
@@ -95,10 +97,11 @@ impl LockTable {
             *text += &String::from_utf8_lossy(&buffer[..len]);
             let rest = text.split_off(text.rfind('\n').map_or(0, |at| at + 1));
             let whole_lines = std::mem::replace(text, rest);
-            for (inode, device) in
-                whole_lines.lines().filter_map(without_number).filter_map(flock_file)
-            {
-                self.devices_by_inode.entry(inode).or_default().insert(device);
+            for lock in whole_lines.lines().filter_map(held_flock) {
+                self.devices_by_inode
+                    .entry(lock.inode)
+                    .or_default()
+                    .insert((lock.devmaj, lock.devmin));
             }
             let locks = whole_lines.lines().skip(outdated_lines).filter_map(without_number);
             // Shared locks of one process on one file have equal lines, and each counts.
@@ -121,13 +124,10 @@ fn without_number(line: &str) -> Option<&str> {
     Some(line.split_once(':')?.1.trim_start())
 }
 
-/// The inode number and device of a lock, if it is an flock. The device is in hexadecimal.
-fn flock_file(lock: &str) -> Option<(u64, DeviceMajorMinor)> {
-    let mut words = lock.strip_prefix("FLOCK ")?.split_ascii_whitespace();
-    let (device, inode) = words.find(|word| word.matches(':').count() == 2)?.rsplit_once(':')?;
-    let (major, minor) = device.split_once(':')?;
-    let hex = |text| u32::from_str_radix(text, 16).ok();
-    Some((inode.parse().ok()?, (hex(major)?, hex(minor)?)))
+/// Parses a line if it is a held flock. `procfs` does not tell a waiter from a holder.
+fn held_flock(line: &str) -> Option<Lock> {
+    without_number(line)?.strip_prefix("FLOCK ")?;
+    Locks::from_buf_read(line.as_bytes()).ok()?.0.pop()
 }
 
 #[cfg(test)]

@@ -64,12 +64,8 @@ impl FollowProcess {
             || o_direct_flags_of_open_logs(&self.child),
             |logs| logs.contains(&true),
         );
-        let context_switches = || {
-            let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()));
-            let status = status.expect("it is not reaped");
-            let count = status.lines().find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"));
-            count.expect("a line").trim().parse::<u64>().expect("a number")
-        };
+        let process = procfs::process::Process::new(self.child.id() as i32).unwrap();
+        let context_switches = || process.status().unwrap().voluntary_ctxt_switches.unwrap();
         let before = context_switches();
         until("two polls", context_switches, |now| *now > before + 6);
     }
