@@ -4,83 +4,60 @@
 //! production server's data from the page cache. This module avoids both, at the cost of one copy.
 //! If the file system does not support O_DIRECT, the reads go through the cache.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 
+use corelog_io::BLOCK;
 use rustix::fs::{Mode, OFlags};
 
 /// The size of one read. Larger reads are no faster, and smaller ones need more system calls.
 pub(crate) const CHUNK_BYTES: u64 = 1 << 20;
 /// The number of reader threads, each with one read in flight.
 const READER_THREAD_COUNT: usize = 4;
-/// The maximum number of chunks in memory per file, including chunks being read.
-const CHUNKS_AHEAD: u64 = 8;
+/// The number of chunks that each thread may have in memory, including the one being read.
+const CHUNKS_PER_THREAD: usize = 2;
 /// A small stack is enough, because the threads only read into heap buffers.
 const STACK_BYTES: usize = 64 << 10;
-/// The alignment that O_DIRECT requires of positions, lengths and buffers.
-const BLOCK_BYTES: usize = 4096;
 
 /// A sequential reader of a file that prefetches chunks in background threads.
-#[derive(Debug)]
 pub(crate) struct ReadAhead {
-    shared: Arc<Shared>,
-    threads: Vec<JoinHandle<()>>,
+    /// The threads take turns, beginning with the first.
+    readers: VecDeque<Reader>,
     /// The chunk that is being consumed.
     current: Option<Chunk>,
     /// The file position of the next byte to return.
     position: u64,
 }
 
+/// A thread that reads every [`READER_THREAD_COUNT`]th chunk while it has a free buffer.
+struct Reader {
+    chunks: Receiver<io::Result<Chunk>>,
+    free_buffers: Sender<Vec<u8>>,
+    thread: JoinHandle<()>,
+}
+
 /// The data of one read, beginning at `file_position`.
-#[derive(Debug)]
 struct Chunk {
     file_position: u64,
     len: usize,
-    buffer: ChunkBuffer,
+    buffer: Vec<u8>,
 }
 
-/// A buffer that is aligned to `BLOCK_BYTES`.
-#[derive(Debug)]
-struct ChunkBuffer {
-    bytes: Vec<u8>,
-    aligned_start: usize,
+/// The part of `buffer` that holds a chunk. O_DIRECT requires it to be aligned to a block.
+fn aligned(buffer: &mut [u8]) -> &mut [u8] {
+    let start = buffer.as_ptr().align_offset(BLOCK);
+    &mut buffer[start..][..CHUNK_BYTES as usize]
 }
 
-#[derive(Debug)]
-struct Shared {
-    direct_file: Option<File>,
-    buffered_file: File,
-    file_len: u64,
-    state: Mutex<State>,
-    /// Signalled when a chunk has been read or consumed, and on shutdown.
-    state_changed: Condvar,
-}
-
-#[derive(Debug)]
-struct State {
-    /// The position of the next chunk that no thread has started to read.
-    next_read_position: u64,
-    /// The position of the chunk that the consumer requested last. It limits the read-ahead.
-    consumer_position: u64,
-    ready_chunks_by_position: BTreeMap<u64, io::Result<Chunk>>,
-    free_buffers: Vec<ChunkBuffer>,
-    is_stopped: bool,
-}
-
-impl ChunkBuffer {
-    fn new() -> ChunkBuffer {
-        let bytes = vec![0; CHUNK_BYTES as usize + BLOCK_BYTES];
-        let start = bytes.as_ptr().align_offset(BLOCK_BYTES);
-        ChunkBuffer { bytes, aligned_start: start }
-    }
-
-    fn aligned_bytes_mut(&mut self) -> &mut [u8] {
-        &mut self.bytes[self.aligned_start..self.aligned_start + CHUNK_BYTES as usize]
-    }
+struct SharedFile {
+    direct: Option<File>,
+    buffered: File,
+    len: u64,
 }
 
 /// Opens the same file again with O_DIRECT. Returns `None` if that is not possible.
@@ -94,29 +71,30 @@ fn reopen_direct(file: &File) -> Option<File> {
 impl ReadAhead {
     /// Starts reading ahead in the first `len` bytes of `file`, beginning at `position`.
     pub(crate) fn new(file: &File, len: u64, position: u64) -> io::Result<ReadAhead> {
-        let next = position / CHUNK_BYTES * CHUNK_BYTES;
-        let state = State {
-            next_read_position: next,
-            consumer_position: next,
-            ready_chunks_by_position: BTreeMap::new(),
-            free_buffers: Vec::new(),
-            is_stopped: false,
-        };
-        let shared = Arc::new(Shared {
-            direct_file: reopen_direct(file),
-            buffered_file: file.try_clone()?,
-            file_len: len,
-            state: Mutex::new(state),
-            state_changed: Condvar::new(),
-        });
-        let mut threads = Vec::new();
-        for _ in 0..READER_THREAD_COUNT {
-            let shared = Arc::clone(&shared);
+        let file =
+            Arc::new(SharedFile { direct: reopen_direct(file), buffered: file.try_clone()?, len });
+        let mut ahead = ReadAhead { readers: VecDeque::new(), current: None, position };
+        for first in (position / CHUNK_BYTES..).take(READER_THREAD_COUNT) {
+            let file = Arc::clone(&file);
+            let (filled, chunks) = channel();
+            let (free_buffers, recycled) = channel();
+            let read_chunks = move || {
+                let starts =
+                    (first * CHUNK_BYTES..len).step_by(READER_THREAD_COUNT * CHUNK_BYTES as usize);
+                let new = (0..CHUNKS_PER_THREAD).map(|_| vec![0; CHUNK_BYTES as usize + BLOCK]);
+                let mut reads = starts.zip(new.chain(recycled));
+                // An error means that the consumer is gone.
+                let _ = reads.try_for_each(|(start, buffer)| filled.send(file.read(buffer, start)));
+            };
             let thread =
                 thread::Builder::new().name("read ahead".to_string()).stack_size(STACK_BYTES);
-            threads.push(thread.spawn(move || shared.run_reader())?);
+            ahead.readers.push_back(Reader {
+                chunks,
+                free_buffers,
+                thread: thread.spawn(read_chunks)?,
+            });
         }
-        Ok(ReadAhead { shared, threads, current: None, position })
+        Ok(ahead)
     }
 
     /// The file position of the next byte to return.
@@ -129,15 +107,17 @@ impl ReadAhead {
     pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let holds = |chunk: &Chunk, at: u64| at < chunk.file_position + CHUNK_BYTES;
         if self.current.as_ref().is_none_or(|chunk| !holds(chunk, self.position)) {
-            let previous = self.current.take();
-            self.current =
-                self.shared.take_chunk(previous, self.position / CHUNK_BYTES * CHUNK_BYTES)?;
+            if let Some(previous) = self.current.take() {
+                // The thread has ended if it has no chunk left to read.
+                let _ = self.readers[0].free_buffers.send(previous.buffer);
+                self.readers.rotate_left(1);
+            }
+            self.current = self.readers[0].chunks.recv().ok().transpose()?;
         }
         let Some(chunk) = &mut self.current else { return Ok(0) };
         let from = (self.position - chunk.file_position) as usize;
         let available = chunk.len.saturating_sub(from).min(into.len());
-        into[..available]
-            .copy_from_slice(&chunk.buffer.aligned_bytes_mut()[from..from + available]);
+        into[..available].copy_from_slice(&aligned(&mut chunk.buffer)[from..from + available]);
         self.position += available as u64;
         Ok(available)
     }
@@ -145,88 +125,34 @@ impl ReadAhead {
 
 impl Drop for ReadAhead {
     fn drop(&mut self) {
-        self.shared.lock().is_stopped = true;
-        self.shared.state_changed.notify_all();
-        for thread in self.threads.drain(..) {
+        // Close all channels first, so that the threads stop together.
+        for thread in Vec::from_iter(self.readers.drain(..).map(|reader| reader.thread)) {
             // The reader threads do not panic, so there is no result to report.
             let _ = thread.join();
         }
     }
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Waits for the chunk at `start` and returns it. The buffer of the `previous` chunk is
-    /// recycled.
-    fn take_chunk(&self, previous: Option<Chunk>, start: u64) -> io::Result<Option<Chunk>> {
-        let mut state = self.lock();
-        state.free_buffers.extend(previous.map(|chunk| chunk.buffer));
-        state.consumer_position = start;
-        self.state_changed.notify_all();
-        if start >= self.file_len {
-            return Ok(None);
-        }
-        loop {
-            if let Some(read) = state.ready_chunks_by_position.remove(&start) {
-                return read.map(Some);
-            }
-            state = self.state_changed.wait(state).unwrap_or_else(PoisonError::into_inner);
-        }
-    }
-
-    /// The loop of a reader thread: reads the next chunk whenever the read-ahead limit allows it.
-    fn run_reader(&self) {
-        let mut state = self.lock();
-        loop {
-            if state.is_stopped || state.next_read_position >= self.file_len {
-                return;
-            }
-            if state.next_read_position >= state.consumer_position + CHUNKS_AHEAD * CHUNK_BYTES {
-                state = self.state_changed.wait(state).unwrap_or_else(PoisonError::into_inner);
-                continue;
-            }
-            let start = state.next_read_position;
-            state.next_read_position += CHUNK_BYTES;
-            let buffer = state.free_buffers.pop();
-            drop(state);
-            let read = self.read(buffer.unwrap_or_else(ChunkBuffer::new), start);
-            state = self.lock();
-            state.ready_chunks_by_position.insert(start, read);
-            self.state_changed.notify_all();
-        }
-    }
-
+impl SharedFile {
     /// Reads the chunk at `start`. It is short only at the end of the file.
-    fn read(&self, mut buffer: ChunkBuffer, start: u64) -> io::Result<Chunk> {
-        let want = CHUNK_BYTES.min(self.file_len - start) as usize;
+    fn read(&self, mut buffer: Vec<u8>, start: u64) -> io::Result<Chunk> {
+        let want = CHUNK_BYTES.min(self.len - start) as usize;
         let mut len = 0;
         while len < want {
             // After a short direct read the position is unaligned, so continue with a buffered
             // read.
-            let file = self
-                .direct_file
-                .as_ref()
-                .filter(|_| len % BLOCK_BYTES == 0)
-                .unwrap_or(&self.buffered_file);
-            match file.read_at(&mut buffer.aligned_bytes_mut()[len..], start + len as u64) {
+            let direct = self.direct.as_ref().filter(|_| len % BLOCK == 0);
+            let mut read_from =
+                |file: &File| file.read_at(&mut aligned(&mut buffer)[len..], start + len as u64);
+            let read = match direct.map(&mut read_from) {
+                // A file system may accept O_DIRECT at open but reject the read.
+                Some(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => None,
+                read => read,
+            };
+            match read.unwrap_or_else(|| read_from(&self.buffered)) {
                 Ok(0) => break,
                 Ok(n) => len += n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // A file system may accept O_DIRECT at open but reject the read.
-                Err(error)
-                    if error.kind() == io::ErrorKind::InvalidInput && len % BLOCK_BYTES == 0 =>
-                {
-                    match self
-                        .buffered_file
-                        .read_at(&mut buffer.aligned_bytes_mut()[len..], start + len as u64)?
-                    {
-                        0 => break,
-                        n => len += n,
-                    }
-                }
                 Err(error) => return Err(error),
             }
         }
@@ -265,12 +191,18 @@ mod tests {
     #[test]
     fn dropping_the_reader_early_stops_its_threads() {
         let file = TemporaryFile::create("ahead-dropped", &vec![3; 20 * CHUNK_BYTES as usize]);
-        let file = File::open(&file.0).expect("opened");
+        let path = file.0.canonicalize().expect("it exists");
+        let file = File::open(&path).expect("opened");
         let mut ahead = ReadAhead::new(&file, 20 * CHUNK_BYTES, 0).expect("threads");
         ahead.read(&mut [0; 100]).expect("read");
-        let shared = Arc::clone(&ahead.shared);
+        // The threads keep their descriptors open until the last one ends.
+        let descriptors = || {
+            let all = std::fs::read_dir("/proc/self/fd").expect("listed").flatten();
+            all.filter(|it| it.path().read_link().is_ok_and(|it| it == path)).count()
+        };
+        assert!(descriptors() > 1);
         drop(ahead);
-        assert_eq!(Arc::strong_count(&shared), 1);
+        assert_eq!(descriptors(), 1);
     }
 
     #[test]

@@ -26,7 +26,7 @@ const UNREADABLE_FILL_BYTE: u8 = 0xFF;
 const UNREADABLE_BLOCKS_MAX: usize = 65_536;
 
 /// A buffer with the most recently read part of a file, and the state of its read-ahead.
-#[derive(Debug)]
+#[derive(Default)]
 pub(super) struct WholeFileReader {
     /// File position of the first byte of `buffer`.
     buffer_file_position: u64,
@@ -46,17 +46,10 @@ pub(super) struct WholeFileReader {
 
 impl WholeFileReader {
     pub(super) fn new(len: u64) -> WholeFileReader {
-        let read_ahead = (len >= READ_AHEAD_FILE_BYTES_MIN).then_some(None);
-        let buffer = Vec::new();
-        let unreadable_blocks = BTreeSet::new();
         WholeFileReader {
-            buffer_file_position: 0,
-            buffer,
-            filled_bytes: 0,
-            bytes_read: 0,
-            read_ahead,
+            read_ahead: (len >= READ_AHEAD_FILE_BYTES_MIN).then_some(None),
             bytes_since_last_seek: SEQUENTIAL_BYTES_BEFORE_READ_AHEAD,
-            unreadable_block_numbers: unreadable_blocks,
+            ..WholeFileReader::default()
         }
     }
 

@@ -1,7 +1,7 @@
 //! Processes many files in parallel, and delivers the results in the order of the files.
 
-use std::collections::BTreeMap;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
+use std::sync::mpsc::sync_channel;
 use std::thread;
 
 use crate::failure::Failure;
@@ -10,44 +10,6 @@ use crate::failure::Failure;
 const BUFFERED_RESULTS_PER_THREAD: usize = 8;
 /// The stack size of a worker. Scanning a file needs no deep recursion.
 const WORKER_STACK_BYTES: usize = 1 << 20;
-
-struct QueueState<R> {
-    /// The index of the first item that no thread has started.
-    next_item_index: usize,
-    /// The index of the first item whose result has not been delivered.
-    delivered_result_count: usize,
-    results_by_item_index: BTreeMap<usize, R>,
-    /// No further items are started, because delivery has ended or a thread has panicked.
-    is_stopped: bool,
-}
-
-struct Queue<R> {
-    state: Mutex<QueueState<R>>,
-    changed: Condvar,
-}
-
-impl<R> Queue<R> {
-    fn lock(&self) -> MutexGuard<'_, QueueState<R>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn wait<'a>(&self, state: MutexGuard<'a, QueueState<R>>) -> MutexGuard<'a, QueueState<R>> {
-        self.changed.wait(state).unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// A guard that stops the queue if its thread panics, and wakes the other threads.
-struct StopQueueOnPanic<'a, R>(&'a Queue<R>);
-
-impl<R> Drop for StopQueueOnPanic<'_, R> {
-    fn drop(&mut self) {
-        let mut state = self.0.lock();
-        // After a panic, the result of this thread's current item will never arrive.
-        state.is_stopped |= thread::panicking();
-        drop(state);
-        self.0.changed.notify_all();
-    }
-}
 
 /// Runs `work` on each item on `jobs` threads, and passes the results to `each` on the calling
 /// thread, in the order of the items. Items are started in order, and only a bounded number of
@@ -63,19 +25,22 @@ pub(crate) fn parallel_map_ordered<T: Sync, R: Send>(
     if jobs == 1 {
         return items.iter().try_for_each(|item| each(work(item)));
     }
-    let state = QueueState {
-        next_item_index: 0,
-        delivered_result_count: 0,
-        results_by_item_index: BTreeMap::new(),
-        is_stopped: false,
+    // A worker announces each item that it starts with the channel that will carry its result.
+    let (announce, started) = sync_channel(jobs * BUFFERED_RESULTS_PER_THREAD);
+    let queue = Mutex::new(items.iter());
+    let start_next = || {
+        let mut queue = queue.lock().ok()?;
+        let item = queue.next()?;
+        let (sender, receiver) = sync_channel(1);
+        announce.send(receiver).ok().map(|()| (item, sender))
     };
-    let queue = Queue { state: Mutex::new(state), changed: Condvar::new() };
+    let run_worker = || {
+        while let Some((item, result)) = start_next() {
+            let _ = result.send(work(item));
+        }
+    };
     thread::scope(|scope| {
         for number in 0..jobs {
-            let run_worker = || {
-                let _guard = StopQueueOnPanic(&queue);
-                run_worker(&queue, items, jobs * BUFFERED_RESULTS_PER_THREAD, &work);
-            };
             let thread = thread::Builder::new()
                 .stack_size(WORKER_STACK_BYTES)
                 .spawn_scoped(scope, run_worker);
@@ -85,53 +50,10 @@ pub(crate) fn parallel_map_ordered<T: Sync, R: Send>(
                 return items.iter().try_for_each(|item| each(work(item)));
             }
         }
-        let result = deliver_results(&queue, items.len(), &mut each);
-        queue.lock().is_stopped = true;
-        queue.changed.notify_all();
-        result
+        // A thread that has panicked delivers no result, and the scope propagates its panic.
+        // Dropping `started` stops the other workers.
+        started.into_iter().take(items.len()).map_while(|it| it.recv().ok()).try_for_each(each)
     })
-}
-
-fn run_worker<T, R>(queue: &Queue<R>, items: &[T], max_buffered: usize, work: impl Fn(&T) -> R) {
-    let mut state = queue.lock();
-    while !state.is_stopped && state.next_item_index < items.len() {
-        if state.next_item_index >= state.delivered_result_count + max_buffered {
-            state = queue.wait(state);
-            continue;
-        }
-        let at = state.next_item_index;
-        state.next_item_index += 1;
-        drop(state);
-        let result = work(&items[at]);
-        state = queue.lock();
-        state.results_by_item_index.insert(at, result);
-        queue.changed.notify_all();
-    }
-}
-
-fn deliver_results<R>(
-    queue: &Queue<R>,
-    count: usize,
-    each: &mut impl FnMut(R) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    for at in 0..count {
-        let mut state = queue.lock();
-        let result = loop {
-            if let Some(result) = state.results_by_item_index.remove(&at) {
-                break result;
-            }
-            // A thread that panicked will never deliver its result. The scope propagates the panic.
-            if state.is_stopped {
-                return Ok(());
-            }
-            state = queue.wait(state);
-        };
-        state.delivered_result_count = at + 1;
-        drop(state);
-        queue.changed.notify_all();
-        each(result)?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]
