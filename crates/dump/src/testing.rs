@@ -1,28 +1,22 @@
 //! Helpers for unit tests: temporary files, and batches as a log stores them.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::Path;
 
 use corelog_format::{BatchBuilder, Message, admit};
+use tempfile::{NamedTempFile, TempPath};
 
-/// A temporary file that is removed on drop.
-pub(crate) struct TemporaryFile(pub(crate) PathBuf);
-
-impl TemporaryFile {
-    /// Creates a file that holds `bytes`. `name` must be unique to the test.
-    pub(crate) fn create(name: &str, bytes: &[u8]) -> TemporaryFile {
-        let path = std::env::temp_dir().join(format!("corelog-dump-{name}-{}", std::process::id()));
-        fs::write(&path, bytes).expect("a temporary file");
-        // A file that is newer than the last reading of the locks would count as being written.
-        crate::source::flock::forget_locks();
-        TemporaryFile(path)
-    }
+/// Creates a file that holds `bytes`, and is removed on drop.
+pub(crate) fn temporary_file(bytes: &[u8]) -> TempPath {
+    let path = NamedTempFile::new().expect("a temporary file").into_temp_path();
+    fs::write(&path, bytes).expect("written");
+    // A file that is newer than the last reading of the locks would count as being written.
+    crate::source::flock::forget_locks();
+    path
 }
 
-impl Drop for TemporaryFile {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
-    }
+pub(crate) fn set_len(path: &Path, len: u64) {
+    fs::File::options().write(true).open(path).and_then(|it| it.set_len(len)).expect("resized");
 }
 
 /// Builds a batch of partition 0 as it is stored in a log. Its timestamp increases with its offset.

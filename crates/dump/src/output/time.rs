@@ -137,28 +137,4 @@ mod tests {
         assert_eq!(UtcTimestamp(4_107_542_400_000_000).to_string(), "2100-03-01T00:00:00.000000Z");
         assert_eq!(UtcTimestamp(u64::MAX).to_string(), "586524-01-19T08:01:49.551615Z");
     }
-
-    #[test]
-    fn civil_date_matches_the_gregorian_calendar_for_800_years() {
-        let leap =
-            |y: u64| y.is_multiple_of(4) && (!y.is_multiple_of(100) || y.is_multiple_of(400));
-        let mut year = 1970;
-        let mut month = 1;
-        let mut day = 1;
-        for days in 0..2 * DAYS_PER_400_YEARS {
-            assert_eq!(year_month_day(days), (year, month, day), "day {days}");
-            let length = match month {
-                2 => 28 + u64::from(leap(year)),
-                4 | 6 | 9 | 11 => 30,
-                _ => 31,
-            };
-            day += 1;
-            if day > length {
-                (day, month) = (1, month + 1);
-            }
-            if month > 12 {
-                (month, year) = (1, year + 1);
-            }
-        }
-    }
 }

@@ -384,8 +384,8 @@ mod tests {
 
     #[test]
     fn the_data_directory_is_found_from_a_partition_path() {
-        let root = std::env::temp_dir().join(format!("corelog-dump-home-{}", std::process::id()));
-        let dir = root.join("streams/1/topics/2/partitions/3");
+        let root = tempfile::tempdir().expect("a directory");
+        let dir = root.path().join("streams/1/topics/2/partitions/3");
         fs::create_dir_all(&dir).expect("directories");
         let root = fs::canonicalize(&root).expect("the directory exists");
         assert_eq!(data_dir_of_partition(&dir).as_deref(), Some(&*root));
@@ -394,6 +394,5 @@ mod tests {
         fs::write(root.join("LOCK"), b"").expect("written");
         let files = read_data_dir_files(&root).expect("LOCK marks a data directory");
         assert_eq!((files.lock, files.clock.status().state), (LockFileState::Free, "missing"));
-        fs::remove_dir_all(&root).expect("removed");
     }
 }

@@ -97,19 +97,13 @@ impl ReverseWalk<'_> {
             if count.is_multiple_of(stride) {
                 if boundaries.len() == boundaries_max {
                     stride *= 2;
-                    let mut kept = false;
-                    boundaries.retain(|_| {
-                        kept = !kept;
-                        kept
-                    });
+                    boundaries = boundaries.iter().copied().step_by(2).collect();
                 }
                 if count.is_multiple_of(stride) {
-                    let partition_id = Some(header.partition_id);
-                    let next_offset = Some(header.base_offset);
                     boundaries.push(BatchBoundary {
                         position: at,
-                        partition_id,
-                        next_offset,
+                        partition_id: Some(header.partition_id),
+                        next_offset: Some(header.base_offset),
                         last_timestamp: None,
                     });
                 }
@@ -152,7 +146,7 @@ impl ReverseWalk<'_> {
 mod tests {
     use super::*;
     use crate::source::{AccessOptions, SymlinkPolicy};
-    use crate::testing::{TemporaryFile, encode_stamped_batch};
+    use crate::testing::{encode_stamped_batch, temporary_file};
 
     #[test]
     fn all_batches_are_visited_in_reverse_however_few_batch_positions_may_be_buffered() {
@@ -163,9 +157,9 @@ mod tests {
             bytes.extend(encode_stamped_batch(number, &[&[7; 3][..(number % 4) as usize]]));
         }
         expected.reverse();
-        let file = TemporaryFile::create("reversed", &bytes);
+        let file = temporary_file(&bytes);
         let mut log =
-            Source::open(&file.0, SymlinkPolicy::Refuse, AccessOptions::default()).expect("opened");
+            Source::open(&file, SymlinkPolicy::Refuse, AccessOptions::default()).expect("opened");
         let expectations = SegmentExpectations {
             partition_id: Some(0),
             first_offset: Some(0),

@@ -515,7 +515,7 @@ pub(crate) fn sorted_dir_entries(dir: &Path) -> Result<Vec<(DirEntry, FileType)>
             Err(e) => return Err(Failure::io(&entry.path(), "stat")(e)),
         }
     }
-    entries.sort_by_key(|(entry, _)| entry.file_name());
+    entries.sort_by_cached_key(|(entry, _)| entry.file_name());
     Ok(entries)
 }
 

@@ -164,14 +164,14 @@ impl SharedFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::TemporaryFile;
+    use crate::testing::temporary_file;
 
     #[test]
     fn read_ahead_returns_the_files_bytes_from_any_position() {
         let len = 10 * CHUNK_BYTES as usize + 77;
         let bytes: Vec<u8> = (0..len).map(|i| (i * 7 + i / 251) as u8).collect();
-        let file = TemporaryFile::create("ahead", &bytes);
-        let file = File::open(&file.0).expect("opened");
+        let file = temporary_file(&bytes);
+        let file = File::open(&file).expect("opened");
         for from in [0, 1, CHUNK_BYTES as usize - 1, 3 * CHUNK_BYTES as usize + 5, len - 1, len] {
             let mut ahead = ReadAhead::new(&file, len as u64, from as u64).expect("threads");
             let mut read = vec![0; len - from];
@@ -190,8 +190,8 @@ mod tests {
 
     #[test]
     fn dropping_the_reader_early_stops_its_threads() {
-        let file = TemporaryFile::create("ahead-dropped", &vec![3; 20 * CHUNK_BYTES as usize]);
-        let path = file.0.canonicalize().expect("it exists");
+        let file = temporary_file(&vec![3; 20 * CHUNK_BYTES as usize]);
+        let path = file.canonicalize().expect("it exists");
         let file = File::open(&path).expect("opened");
         let mut ahead = ReadAhead::new(&file, 20 * CHUNK_BYTES, 0).expect("threads");
         ahead.read(&mut [0; 100]).expect("read");
@@ -207,8 +207,8 @@ mod tests {
 
     #[test]
     fn reading_a_truncated_file_stops_at_its_new_end() {
-        let file = TemporaryFile::create("ahead-cut", &vec![3; 2 * CHUNK_BYTES as usize]);
-        let opened = File::options().write(true).read(true).open(&file.0).expect("opened");
+        let file = temporary_file(&vec![3; 2 * CHUNK_BYTES as usize]);
+        let opened = File::options().write(true).read(true).open(&file).expect("opened");
         opened.set_len(CHUNK_BYTES + 10).expect("truncated");
         let mut ahead = ReadAhead::new(&opened, 2 * CHUNK_BYTES, 0).expect("threads");
         let mut total = 0;

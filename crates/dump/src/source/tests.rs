@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use super::*;
-use crate::testing::TemporaryFile;
+use crate::testing::{set_len, temporary_file};
 
 const MMAP_ACCESS: AccessOptions =
     AccessOptions { use_mmap: true, use_direct_io: false, ignore_locks: false };
@@ -11,7 +11,7 @@ const MMAP_ACCESS: AccessOptions =
 #[test]
 fn mapped_and_buffered_windows_return_the_same_bytes() {
     let bytes: Vec<u8> = (0..3_000_000u32).map(|i| (i * 7 + i / 251) as u8).collect();
-    let file = TemporaryFile::create("windows", &bytes);
+    let file = temporary_file(&bytes);
     for (map, pattern) in [
         (true, AccessPattern::Sequential),
         (true, AccessPattern::Sparse),
@@ -19,7 +19,7 @@ fn mapped_and_buffered_windows_return_the_same_bytes() {
         (false, AccessPattern::Sparse),
     ] {
         let access = AccessOptions { use_mmap: map, ..AccessOptions::default() };
-        let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");
+        let mut source = Source::open(&file, SymlinkPolicy::Refuse, access).expect("opened");
         source.set_pattern(pattern);
         assert_eq!(source.len(), bytes.len() as u64);
         // The cases are: a small step forwards, a window across the read-ahead limit, one longer
@@ -45,10 +45,10 @@ fn mapped_and_buffered_windows_return_the_same_bytes() {
 
 #[test]
 fn reading_a_file_that_has_shrunk_is_an_error() {
-    let file = TemporaryFile::create("shrinks", &[1; 5000]);
+    let file = temporary_file(&[1; 5000]);
     let access = AccessOptions::default();
-    let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");
-    File::options().write(true).open(&file.0).and_then(|f| f.set_len(100)).expect("truncated");
+    let mut source = Source::open(&file, SymlinkPolicy::Refuse, access).expect("opened");
+    set_len(&file, 100);
     let error = source.read_window(0, 256).expect_err("shrunk");
     assert!(matches!(error, Failure::FileShrank { old_len: 5000, new_len: 100, .. }), "{error}");
 }
@@ -56,11 +56,11 @@ fn reading_a_file_that_has_shrunk_is_an_error() {
 /// Without the signal handler, the access beyond the new end would kill this process with SIGBUS.
 #[test]
 fn truncating_a_mapped_file_is_an_error_instead_of_sigbus() {
-    let file = TemporaryFile::create("cut", &vec![7; 1 << 20]);
-    let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, MMAP_ACCESS).expect("opened");
+    let file = temporary_file(&vec![7; 1 << 20]);
+    let mut source = Source::open(&file, SymlinkPolicy::Refuse, MMAP_ACCESS).expect("opened");
     assert!(source.check_not_truncated().is_ok());
-    let other = Source::open(&file.0, SymlinkPolicy::Refuse, MMAP_ACCESS).expect("opened");
-    File::options().write(true).open(&file.0).and_then(|f| f.set_len(5000)).expect("truncated");
+    let other = Source::open(&file, SymlinkPolicy::Refuse, MMAP_ACCESS).expect("opened");
+    set_len(&file, 5000);
     let window = source.read_window(4000, 1 << 20).expect("nothing was touched yet");
     assert_eq!((window[0], window[900_000]), (7, 0), "the truncated part reads as zeros");
     for error in [
@@ -78,21 +78,21 @@ fn truncating_a_mapped_file_is_an_error_instead_of_sigbus() {
 
 #[test]
 fn a_read_of_a_truncated_file_is_retried_a_limited_number_of_times() {
-    let file = TemporaryFile::create("again", &vec![7; 1 << 20]);
-    let truncate = |len| File::options().write(true).open(&file.0).and_then(|f| f.set_len(len));
+    let file = temporary_file(&vec![7; 1 << 20]);
+    let truncate = |len| set_len(&file, len);
     let read = |source: &mut Source| {
         let len = source.read_window(0, u64::MAX)?.len();
         source.check_not_truncated()?;
         Ok(len as u64)
     };
     for access in [AccessOptions::default(), MMAP_ACCESS] {
-        File::create(&file.0).and_then(|mut f| f.write_all(&[7; 9000])).expect("written");
-        let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");
+        File::create(&file).and_then(|mut f| f.write_all(&[7; 9000])).expect("written");
+        let mut source = Source::open(&file, SymlinkPolicy::Refuse, access).expect("opened");
         let mut attempts = 0;
         let done = source.retry_if_truncated(|source| {
             attempts += 1;
             if attempts == 1 {
-                truncate(5000).expect("truncated");
+                truncate(5000);
             }
             read(source)
         });
@@ -100,7 +100,7 @@ fn a_read_of_a_truncated_file_is_retried_a_limited_number_of_times() {
         let mut len = 5000;
         let done = source.retry_if_truncated(|source| {
             len -= 100;
-            truncate(len).expect("truncated");
+            truncate(len);
             read(source)
         });
         assert!(matches!(done, Err(Failure::FileShrank { new_len: 4700, .. })), "{done:?}");
@@ -108,16 +108,16 @@ fn a_read_of_a_truncated_file_is_retried_a_limited_number_of_times() {
         let done: Result<(), _> = source.retry_if_truncated(|source| {
             attempts += 1;
             source.refresh_len_and_discard_buffer()?;
-            Err(Failure::unusable_path(&file.0, "never again"))
+            Err(Failure::unusable_path(&file, "never again"))
         });
         assert!(done.is_err() && attempts == 1, "only truncation causes a retry");
     }
     // Once a mapping has returned zeros for truncated pages, a retry does not clear the error.
-    File::create(&file.0).and_then(|mut f| f.write_all(&vec![7; 1 << 20])).expect("written");
+    File::create(&file).and_then(|mut f| f.write_all(&vec![7; 1 << 20])).expect("written");
     flock::forget_locks();
-    let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, MMAP_ACCESS).expect("opened");
+    let mut source = Source::open(&file, SymlinkPolicy::Refuse, MMAP_ACCESS).expect("opened");
     let done = source.retry_if_truncated(|source| {
-        truncate(5000).expect("truncated");
+        truncate(5000);
         let _ = source.read_window(4000, 1 << 20).map(|window| window[900_000]);
         source.check_not_truncated()
     });
@@ -126,13 +126,13 @@ fn a_read_of_a_truncated_file_is_retried_a_limited_number_of_times() {
 
 #[test]
 fn symlinks_are_followed_only_if_the_policy_allows_it() {
-    let file = TemporaryFile::create("target", b"x");
-    let link = TemporaryFile::create("link", b"");
-    std::fs::remove_file(&link.0).expect("removed");
-    std::os::unix::fs::symlink(&file.0, &link.0).expect("linked");
+    let file = temporary_file(b"x");
+    let link = temporary_file(b"");
+    std::fs::remove_file(&link).expect("removed");
+    std::os::unix::fs::symlink(&file, &link).expect("linked");
     let access = MMAP_ACCESS;
-    assert!(Source::open(&link.0, SymlinkPolicy::Follow, access).is_ok());
-    assert!(Source::open(&link.0, SymlinkPolicy::Refuse, access).is_err());
+    assert!(Source::open(&link, SymlinkPolicy::Follow, access).is_ok());
+    assert!(Source::open(&link, SymlinkPolicy::Refuse, access).is_err());
 }
 
 #[test]
@@ -145,10 +145,10 @@ fn devices_and_directories_are_refused() {
 
 #[test]
 fn seeking_for_data_skips_a_hole_at_the_end_of_a_sparse_file() {
-    let file = TemporaryFile::create("hole", &[1; 4096]);
+    let file = temporary_file(&[1; 4096]);
     let len = 1 << 40;
-    File::options().write(true).open(&file.0).and_then(|f| f.set_len(len)).expect("sparse");
-    let source = Source::open(&file.0, SymlinkPolicy::Refuse, MMAP_ACCESS).expect("opened");
+    set_len(&file, len);
+    let source = Source::open(&file, SymlinkPolicy::Refuse, MMAP_ACCESS).expect("opened");
     assert_eq!(source.position_after_file_hole(0), 0);
     // A file system without SEEK_DATA reports data everywhere, which is correct but slower.
     let next = source.position_after_file_hole(1 << 20);

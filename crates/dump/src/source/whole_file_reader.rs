@@ -216,9 +216,9 @@ mod tests {
     fn sequential_and_random_windows_return_the_files_bytes() {
         let len = 3 * READ_AHEAD_FILE_BYTES_MIN as usize + 12_345;
         let bytes: Vec<u8> = (0..len).map(|i| (i * 31 + i / 4099) as u8).collect();
-        let file = crate::testing::TemporaryFile::create("whole", &bytes);
-        let opened = File::open(&file.0).expect("opened");
-        let input = FileRef { file: &opened, path: &file.0, len: len as u64 };
+        let file = crate::testing::temporary_file(&bytes);
+        let opened = File::open(&file).expect("opened");
+        let input = FileRef { file: &opened, path: &file, len: len as u64 };
         let mut whole = WholeFileReader::new(input.len);
         let mut at = 0;
         let jumps = [(5, 100), (len - 9, 9), (1 << 20, 3 << 20), (0, 1), (len / 2, 7 << 20)];

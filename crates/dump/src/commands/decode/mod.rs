@@ -5,7 +5,7 @@ pub(crate) mod args;
 mod unhex;
 pub(crate) mod value;
 
-use std::io::{self, BufRead, Write};
+use std::io::{self, BufRead, Read, Write};
 
 use corelog_format::BATCH_BYTES_MAX;
 
@@ -78,38 +78,20 @@ enum ReadLineOutcome {
     EndOfInput,
 }
 
-/// Reads the next line into `line`, storing at most `max` bytes.
+/// Reads the next line into `line`, unless it has more than `max` bytes.
 fn next_line(
     input: &mut impl BufRead,
     line: &mut Vec<u8>,
     max: usize,
 ) -> io::Result<ReadLineOutcome> {
     line.clear();
-    let mut any = false;
-    let mut too_long = false;
-    loop {
-        let chunk = match input.fill_buf() {
-            Ok(chunk) => chunk,
-            Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
-            Err(e) => return Err(e),
-        };
-        let newline = chunk.iter().position(|byte| *byte == b'\n');
-        let taken = newline.unwrap_or(chunk.len());
-        too_long |= line.len() + taken > max;
-        if !too_long {
-            line.extend_from_slice(&chunk[..taken]);
-        }
-        any |= !chunk.is_empty();
-        let at_end = chunk.is_empty();
-        input.consume(taken + usize::from(newline.is_some()));
-        if newline.is_some() || at_end {
-            return Ok(match (any, too_long) {
-                (false, _) => ReadLineOutcome::EndOfInput,
-                (true, false) => ReadLineOutcome::Complete,
-                (true, true) => ReadLineOutcome::TooLong,
-            });
-        }
+    if input.by_ref().take(max as u64 + 1).read_until(b'\n', line)? == 0 {
+        return Ok(ReadLineOutcome::EndOfInput);
     }
+    if line.pop_if(|last| *last == b'\n').is_some() || line.len() <= max {
+        return Ok(ReadLineOutcome::Complete);
+    }
+    input.skip_until(b'\n').map(|_| ReadLineOutcome::TooLong)
 }
 
 #[cfg(test)]

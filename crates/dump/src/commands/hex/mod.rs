@@ -304,9 +304,8 @@ impl DamagedRange {
     ) -> Result<Option<u64>, Failure> {
         let field = batch_header::BATCH_LENGTH;
         let header = source.read_window(at, batch_header::LEN as u64)?;
-        let length = header.get(field.at..field.end()).map_or(0, |bytes| {
-            bytes.iter().rev().fold(0u64, |number, byte| number << 8 | u64::from(*byte))
-        });
+        let bytes = header.get(field.at..).and_then(<[u8]>::first_chunk);
+        let length = bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes));
         let longest = (self.end_position - at).min(BATCH_BYTES_MAX);
         Ok(Some(length).filter(|length| (BATCH_BYTES_MIN as u64..=longest).contains(length)))
     }

@@ -1,7 +1,6 @@
 //! Prints annotated bytes as text or JSON, one field at a time.
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
 use std::io::{self, Write};
 use std::path::Path;
 
@@ -11,7 +10,7 @@ use serde::Serialize;
 
 use super::args::HexArgs;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::annotate::{AnnotatedSpan, EnclosingStructure};
+use crate::output::annotate::{AnnotatedSpan, EnclosingStructure, frame_len};
 use crate::output::json::{Hex, ListWriter, SCHEMA_VERSION, SchemaVersion};
 use crate::output::line_wrap;
 use crate::output::style::Colour;
@@ -186,8 +185,7 @@ impl<'s> HexPrinter<'s> {
         Some(match self.selected_frame {
             Some(FrameSelection::WithOffsetDelta(delta)) => span.value == delta.to_string(),
             Some(FrameSelection::ContainingByte(byte)) => {
-                let end = crate::output::annotate::frame_len(&bytes[frame_start..])
-                    .map(|len| frame_start + len);
+                let end = frame_len(&bytes[frame_start..]).map(|len| frame_start + len);
                 frame_start as u64 <= byte && end.is_some_and(|end| byte < end as u64)
             }
             Some(FrameSelection::Nothing) | None => false,
@@ -271,7 +269,7 @@ impl<'s> HexPrinter<'s> {
         self.current_structure = Some(span.structure);
         let title = match span.structure {
             EnclosingStructure::Frame(index) => {
-                let len = crate::output::annotate::frame_len(&bytes[span.start_position..]);
+                let len = frame_len(&bytes[span.start_position..]);
                 let bytes = len.map_or(String::new(), |len| format!(", {len} bytes"));
                 format!("frame {index}{bytes}")
             }
@@ -327,10 +325,7 @@ pub(crate) struct FieldJson<'a> {
 }
 
 fn hex_row(row: &[u8]) -> String {
-    row.iter().enumerate().fold(String::new(), |mut text, (at, byte)| {
-        let _ = write!(text, "{}{byte:02x}", if at > 0 { " " } else { "" });
-        text
-    })
+    Vec::from_iter(row.iter().map(|byte| format!("{byte:02x}"))).join(" ")
 }
 
 fn ascii_row(row: &[u8]) -> String {

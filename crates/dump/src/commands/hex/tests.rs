@@ -1,10 +1,8 @@
 //! Tests the search for a batch in a file that is truncated after it was opened. The search must
 //! return only bytes that were really in the file.
 
-use std::fs::File;
-
 use super::*;
-use crate::testing::{TemporaryFile, encode_stamped_batch};
+use crate::testing::{encode_stamped_batch, set_len, temporary_file};
 
 /// Builds a log of partition 0 that starts at offset 0 and has one message per batch.
 fn encode_log(payloads: &[&[u8]]) -> Vec<u8> {
@@ -23,16 +21,11 @@ fn find_batch_after_truncation(
     map: bool,
     offset: u64,
 ) -> Result<Option<FoundBatch>, Failure> {
-    let file = TemporaryFile::create(&format!("hex-{len}-{map}-{offset}"), bytes);
+    let file = temporary_file(bytes);
     let access = AccessOptions { use_mmap: map, ..AccessOptions::default() };
-    let path = file.0.clone();
-    let segment = Segment::from_dir_listing(path, 0);
+    let segment = Segment::from_dir_listing(file.to_path_buf(), 0);
     let mut source = Source::open(&segment.path, segment.symlink_policy, access).expect("opened");
-    File::options()
-        .write(true)
-        .open(&file.0)
-        .and_then(|f| f.set_len(len as u64))
-        .expect("truncate the file");
+    set_len(&file, len as u64);
     let selection = Selection { offsets: offset..offset + 1, ..Selection::everything() };
     let expectations = SegmentExpectations {
         partition_id: Some(0),

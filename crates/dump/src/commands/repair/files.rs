@@ -241,9 +241,9 @@ mod tests {
     /// temporary file.
     #[test]
     fn copying_a_file_to_quarantine_does_not_overwrite_the_temp_file_that_will_replace_it() {
-        let dir = std::env::temp_dir().join(format!("corelog-dump-files-{}", std::process::id()));
-        fs::create_dir_all(&dir).expect("a directory");
-        let partition_dir = PartitionDir::prepare_for_repair(&dir).expect("a quarantine");
+        let scratch = tempfile::tempdir().expect("a directory");
+        let dir = scratch.path();
+        let partition_dir = PartitionDir::prepare_for_repair(dir).expect("a quarantine");
         fs::write(dir.join("a.log"), b"original").expect("written");
         let finished =
             partition_dir.copy_to_temp("a.log", &dir.join("a.log"), &(0..4)).expect("copied");
@@ -252,6 +252,5 @@ mod tests {
         partition_dir.rename_into_place(&finished, "a.log").expect("renamed");
         assert_eq!(fs::read(dir.join("a.log")).expect("read"), b"orig");
         assert_eq!(fs::read(to).expect("read"), b"original");
-        fs::remove_dir_all(&dir).expect("removed");
     }
 }

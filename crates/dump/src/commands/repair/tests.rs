@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::path::Path;
 
 use corelog_format::{Manifest, Mark, SLOT_LEN, index_file_name, segment_file_name};
 
@@ -17,41 +16,32 @@ use crate::source::discover::{self, Partition};
 use crate::testing;
 
 /// A temporary partition directory that is removed on drop.
-struct TempPartition(PathBuf);
+struct TempPartition(tempfile::TempDir);
 
 impl TempPartition {
-    fn new() -> TempPartition {
-        static NEXT_DIR_NUMBER: AtomicU32 = AtomicU32::new(0);
-        let number = NEXT_DIR_NUMBER.fetch_add(1, Ordering::Relaxed);
-        let name = format!("corelog-dump-repair-{}-{number}", std::process::id());
-        let dir = std::env::temp_dir().join(name);
-        fs::create_dir_all(&dir).expect("a directory");
-        TempPartition(dir)
-    }
-
     fn partition(&self) -> Partition {
-        let mut found = discover::discover(std::slice::from_ref(&self.0));
+        let mut found = discover::discover(&[self.0.path().to_owned()]);
         assert!(found.failures.is_empty(), "{:?}", found.failures);
         found.partitions.remove(0)
     }
 
     fn plan(&self) -> RepairPlan {
-        let (durable, _) = DurableState::read(&self.0).expect("a manifest or none");
+        let (durable, _) = DurableState::read(self.0.path()).expect("a manifest or none");
         plan_repair(&self.partition(), &durable, AccessOptions::default()).expect("a plan")
     }
 
     fn durable_mark(&self) -> Option<Mark> {
-        DurableState::read(&self.0).expect("a manifest or none").0.mark()
+        DurableState::read(self.0.path()).expect("a manifest or none").0.mark()
     }
 
     /// Returns the contents of the directory's files, except the manifest, by name.
     fn files_except_manifest(&self) -> BTreeMap<String, Vec<u8>> {
-        let entries = fs::read_dir(&self.0).expect("listed").flatten();
+        let entries = fs::read_dir(self.0.path()).expect("listed").flatten();
         let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
         files
             .map(|entry| entry.file_name().to_string_lossy().into_owned())
             .filter(|name| name != "manifest")
-            .map(|name| (name.clone(), fs::read(self.0.join(&name)).expect("read")))
+            .map(|name| (name.clone(), fs::read(self.0.path().join(&name)).expect("read")))
             .collect()
     }
 
@@ -61,13 +51,7 @@ impl TempPartition {
             let entries = fs::read_dir(dir).into_iter().flatten().flatten();
             entries.filter_map(|entry| fs::read(entry.path()).ok()).collect()
         };
-        [in_dir(&self.0), in_dir(&self.0.join("quarantine"))].concat()
-    }
-}
-
-impl Drop for TempPartition {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
+        [in_dir(self.0.path()), in_dir(&self.0.path().join("quarantine"))].concat()
     }
 }
 
@@ -85,11 +69,11 @@ fn build_log(first: u64, batches: u64) -> Vec<u8> {
 struct DamageScenario {
     name: &'static str,
     /// First offset and content of each segment.
-    segments_by_base_offset: Vec<(u64, Vec<u8>)>,
+    segments: Vec<(u64, Vec<u8>)>,
     /// The durable mark: its segment's base offset, its byte position and its next offset.
-    durable_mark_segment_position_and_offset: Option<(u64, u64, u64)>,
+    mark: Option<(u64, u64, u64)>,
     /// The base offset and the number of batches of each segment after the repair.
-    expected_base_offsets_and_batch_counts: Vec<(u64, u64)>,
+    expected: Vec<(u64, u64)>,
 }
 
 const BATCH_BYTES: usize = 256 + 2 * (48 + 90);
@@ -105,75 +89,39 @@ fn scenarios() -> Vec<DamageScenario> {
     let len = |batches: u64| batches * BATCH_BYTES as u64;
     let two = |second: Vec<u8>| vec![(0, build_log(0, 3)), (6, second)];
     let truncated = build_log(6, 4)[..3 * BATCH_BYTES + 100].to_vec();
+    let middle = vec![(0, corrupt_batches(build_log(0, 3), &[1])), (6, build_log(6, 4))];
+    let first_and_more = two(corrupt_batches(build_log(6, 6), &[0, 3]));
+    let case = |name, segments, mark, expected: &[_]| DamageScenario {
+        name,
+        segments,
+        mark,
+        expected: expected.to_vec(),
+    };
+    let at = |batches| Some((6, len(batches), 6 + 2 * batches));
     vec![
-        DamageScenario {
-            name: "torn, no mark",
-            segments_by_base_offset: two(truncated.clone()),
-            durable_mark_segment_position_and_offset: None,
-            expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 3)],
-        },
-        DamageScenario {
-            name: "torn above the mark",
-            segments_by_base_offset: two(truncated.clone()),
-            durable_mark_segment_position_and_offset: Some((6, len(2), 10)),
-            expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 3)],
-        },
-        DamageScenario {
-            name: "cut below the mark",
-            segments_by_base_offset: two(truncated),
-            durable_mark_segment_position_and_offset: Some((6, len(4), 14)),
-            expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 3), (14, 0)],
-        },
-        DamageScenario {
-            name: "one batch in the middle",
-            segments_by_base_offset: vec![
-                (0, corrupt_batches(build_log(0, 3), &[1])),
-                (6, build_log(6, 4)),
-            ],
-            durable_mark_segment_position_and_offset: Some((6, len(4), 14)),
-            expected_base_offsets_and_batch_counts: vec![(0, 1), (4, 1), (6, 4)],
-        },
-        DamageScenario {
-            name: "the first batch, and two more",
-            segments_by_base_offset: two(corrupt_batches(build_log(6, 6), &[0, 3])),
-            durable_mark_segment_position_and_offset: Some((6, len(6), 18)),
-            expected_base_offsets_and_batch_counts: vec![(0, 3), (8, 2), (14, 2)],
-        },
-        DamageScenario {
-            name: "nothing readable",
-            segments_by_base_offset: two(vec![0xA5; 3000]),
-            durable_mark_segment_position_and_offset: Some((6, 3000, 12)),
-            expected_base_offsets_and_batch_counts: vec![(0, 3), (12, 0)],
-        },
-        DamageScenario {
-            name: "shorter than its mark",
-            segments_by_base_offset: two(build_log(6, 2)),
-            durable_mark_segment_position_and_offset: Some((6, len(4), 14)),
-            expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 2), (14, 0)],
-        },
-        DamageScenario {
-            name: "of other offsets",
-            segments_by_base_offset: vec![(0, build_log(0, 3)), (6, build_log(2, 4))],
-            durable_mark_segment_position_and_offset: None,
-            expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 2)],
-        },
+        case("torn, no mark", two(truncated.clone()), None, &[(0, 3), (6, 3)]),
+        case("torn above the mark", two(truncated.clone()), at(2), &[(0, 3), (6, 3)]),
+        case("cut below the mark", two(truncated), at(4), &[(0, 3), (6, 3), (14, 0)]),
+        case("one batch in the middle", middle, at(4), &[(0, 1), (4, 1), (6, 4)]),
+        case("the first batch, and two more", first_and_more, at(6), &[(0, 3), (8, 2), (14, 2)]),
+        case("nothing readable", two(vec![0xA5; 3000]), Some((6, 3000, 12)), &[(0, 3), (12, 0)]),
+        case("shorter than its mark", two(build_log(6, 2)), at(4), &[(0, 3), (6, 2), (14, 0)]),
+        case("of other offsets", two(build_log(2, 4)), None, &[(0, 3), (6, 2)]),
     ]
 }
 
 fn create_partition(scenario: &DamageScenario) -> TempPartition {
-    let scratch = TempPartition::new();
-    for (first, bytes) in &scenario.segments_by_base_offset {
-        fs::write(scratch.0.join(segment_file_name(*first)), bytes).expect("written");
-        fs::write(scratch.0.join(index_file_name(*first)), [7; 24]).expect("written");
+    let scratch = TempPartition(tempfile::tempdir().expect("a directory"));
+    for (first, bytes) in &scenario.segments {
+        fs::write(scratch.0.path().join(segment_file_name(*first)), bytes).expect("written");
+        fs::write(scratch.0.path().join(index_file_name(*first)), [7; 24]).expect("written");
     }
-    if let Some((segment, position, next_offset)) =
-        scenario.durable_mark_segment_position_and_offset
-    {
+    if let Some((segment, position, next_offset)) = scenario.mark {
         let mark = Mark { segment, position, next_offset, last_timestamp: 2_000 };
         let manifest =
             Manifest { sequence: 1, incarnation: 1, first_offset: 0, adopted_end: 0, mark };
         let bytes = [manifest.encode(), [0; SLOT_LEN]].concat();
-        fs::write(scratch.0.join("manifest"), bytes).expect("written");
+        fs::write(scratch.0.path().join("manifest"), bytes).expect("written");
     }
     scratch
 }
@@ -185,7 +133,7 @@ fn try_repair_with_step_limit(scratch: &TempPartition, steps: usize) -> bool {
         &scratch.partition(),
         &scratch.plan(),
         &mut |_| match left {
-            0 => Err(Failure::unusable_path(&scratch.0, "ends here")),
+            0 => Err(Failure::unusable_path(scratch.0.path(), "ends here")),
             _ => {
                 left -= 1;
                 Ok(())
@@ -201,7 +149,7 @@ fn a_repair_interrupted_at_any_step_loses_nothing_and_can_be_rerun() {
         let name = scenario.name;
         let uninterrupted = create_partition(&scenario);
         assert!(try_repair_with_step_limit(&uninterrupted, usize::MAX), "{name}");
-        let after: Vec<_> = scenario.expected_base_offsets_and_batch_counts.iter().collect();
+        let after: Vec<_> = scenario.expected.iter().collect();
         let logs: Vec<(u64, u64)> = uninterrupted
             .files_except_manifest()
             .iter()
@@ -217,7 +165,7 @@ fn a_repair_interrupted_at_any_step_loses_nothing_and_can_be_rerun() {
             let scratch = create_partition(&scenario);
             let has_completed = try_repair_with_step_limit(&scratch, steps);
             let contents = scratch.file_contents_including_quarantine();
-            for (first, bytes) in &scenario.segments_by_base_offset {
+            for (first, bytes) in &scenario.segments {
                 assert!(contents.contains(bytes), "{name}, {steps} steps: segment {first} is lost");
             }
             assert!(try_repair_with_step_limit(&scratch, usize::MAX), "{name}, {steps} steps");
@@ -248,7 +196,7 @@ fn a_durable_mark_moved_by_repair_survives_corruption_of_either_manifest_slot() 
             scenarios().iter().map(create_partition).find(moves_mark).expect("a scenario");
         assert!(try_repair_with_step_limit(&scratch, usize::MAX));
         let mark = scratch.durable_mark();
-        let path = scratch.0.join("manifest");
+        let path = scratch.0.path().join("manifest");
         let mut bytes = fs::read(&path).expect("read");
         bytes[slot + 30] ^= 1;
         fs::write(&path, bytes).expect("written");
@@ -271,12 +219,12 @@ fn the_durable_mark_stays_in_an_existing_segment_if_a_file_is_left_unchanged() {
     ] {
         let scratch = create_partition(&DamageScenario {
             name,
-            segments_by_base_offset: segments.clone(),
-            durable_mark_segment_position_and_offset: Some((6, 3 * BATCH_BYTES as u64, 10)),
-            expected_base_offsets_and_batch_counts: Vec::new(),
+            segments: segments.clone(),
+            mark: Some((6, 3 * BATCH_BYTES as u64, 10)),
+            expected: Vec::new(),
         });
         let partition = Partition { id: Some(0), ..scratch.partition() };
-        let (durable, _) = DurableState::read(&scratch.0).expect("a manifest");
+        let (durable, _) = DurableState::read(scratch.0.path()).expect("a manifest");
         let plan = plan_repair(&partition, &durable, AccessOptions::default()).expect("a plan");
         assert!(!plan.unresolved_problems.is_empty(), "{name}");
         apply::apply_and_list_quarantined(&partition, &plan, &mut |_| Ok(())).expect("applied");
@@ -319,7 +267,7 @@ fn planning_a_repair_changes_no_files() {
 fn quarantined_files_are_neither_duplicated_nor_overwritten() {
     let scenario = &scenarios()[0];
     let scratch = create_partition(scenario);
-    let quarantine = scratch.0.join("quarantine");
+    let quarantine = scratch.0.path().join("quarantine");
     fs::create_dir(&quarantine).expect("created");
     let taken = quarantine.join(format!("{}.0", segment_file_name(6)));
     fs::write(&taken, b"an older one").expect("written");
@@ -337,7 +285,7 @@ fn quarantined_files_are_neither_duplicated_nor_overwritten() {
 #[test]
 fn a_partition_locked_by_another_process_is_not_repaired() {
     let scratch = create_partition(&scenarios()[0]);
-    let path = scratch.0.join(segment_file_name(0));
+    let path = scratch.0.path().join(segment_file_name(0));
     let engine = fs::File::open(&path).expect("opened");
     rustix::fs::flock(&engine, rustix::fs::FlockOperation::LockExclusive).expect("locked");
     let files = scratch.files_except_manifest();
@@ -349,5 +297,7 @@ fn a_partition_locked_by_another_process_is_not_repaired() {
         .expect("no I/O error");
         assert!(matches!(outcome, RepairOutcome::Locked(held) if held == path));
     }
-    assert!(scratch.files_except_manifest() == files && !scratch.0.join("quarantine").exists());
+    assert!(
+        scratch.files_except_manifest() == files && !scratch.0.path().join("quarantine").exists()
+    );
 }
