@@ -59,20 +59,15 @@ impl Session {
     }
 
     fn with_output(out: Box<dyn Write>, access: AccessOptions, style: Style) -> Session {
-        let out = BufWriter::with_capacity(1 << 16, out);
-        let damage_found = false;
-        let failed = false;
-        let refused = false;
-        let journals = HashMap::new();
         Session {
-            out,
+            out: BufWriter::with_capacity(1 << 16, out),
             file_access: access,
             style,
-            journal_cache: journals,
+            journal_cache: HashMap::new(),
             offset_gaps_by_partition: None,
-            damage_found,
-            has_failed: failed,
-            has_refused_repair: refused,
+            damage_found: false,
+            has_failed: false,
+            has_refused_repair: false,
             has_warned_of_non_utf8_payload: false,
             collected_failures: None,
             printed_diagnostics: None,

@@ -171,16 +171,7 @@ impl TopicArgs {
                 let dir =
                     path.join(data_dir.join(partition_directory(key)).strip_prefix(&root).ok()?);
                 let id = Some(u64::from(PartitionKey::unpack(key).partition));
-                let segments = Vec::new();
-                let ignored = Vec::new();
-                Some(Partition {
-                    dir,
-                    id,
-                    names,
-                    segments,
-                    has_all_segments: true,
-                    ignored_entry_messages: ignored,
-                })
+                Some(Partition { dir, id, names, has_all_segments: true, ..Partition::default() })
             }));
         }
         unused.retain(|partition| !found.contains(&partition.dir));

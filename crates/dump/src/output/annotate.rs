@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use corelog_format::layout::{Field, batch_header, frame_header, producer_section, tagged_field};
-use corelog_format::{BATCH_BYTES_MAX, HeaderKind, HeaderValue, checksum};
+use corelog_format::{BATCH_BYTES_MAX, HeaderKind, HeaderValue, checksum, first_nonzero};
 
 use crate::output::render::HeaderValueDisplay;
 use crate::output::style::Colour;
@@ -42,6 +42,19 @@ pub(crate) struct AnnotatedSpan {
     pub(crate) colour: Colour,
     /// The rule that the bytes violate, if any.
     pub(crate) error: Option<String>,
+}
+
+impl AnnotatedSpan {
+    fn valid(
+        range: Range<usize>,
+        structure: EnclosingStructure,
+        name: &'static str,
+        (value, colour): (String, Colour),
+    ) -> AnnotatedSpan {
+        let Range { start: start_position, end } = range;
+        let len = end - start_position;
+        AnnotatedSpan { start_position, len, structure, name, value, colour, error: None }
+    }
 }
 
 pub(crate) type SpanCallback<'f> = dyn FnMut(AnnotatedSpan) + 'f;
@@ -136,13 +149,7 @@ impl FrameRanges {
                 let computed = u128::from(self.compute_batch_checksum(header, body));
                 (computed != value()).then(|| checksum_error(computed))
             }
-            batch_header::RESERVED => {
-                let bytes = &header[field.at..field.end()];
-                bytes
-                    .iter()
-                    .any(|byte| *byte != 0)
-                    .then(|| "reserved bytes must be zero".to_string())
-            }
+            batch_header::RESERVED => reserved_bytes_error(&header[field.at..field.end()]),
             _ => None,
         }
     }
@@ -170,8 +177,7 @@ fn annotate_reserved_header_bytes(header: &[u8], on: &mut SpanCallback<'_>) {
     let gap = |from: usize, to: usize, on: &mut SpanCallback<'_>| {
         if from < to {
             let part = Field { at: from, size: to - from, ..field };
-            let is_nonzero = header[from..to].iter().any(|byte| *byte != 0);
-            let error = is_nonzero.then(|| "reserved bytes must be zero".to_string());
+            let error = reserved_bytes_error(&header[from..to]);
             on(field_span(header, 0, &part, EnclosingStructure::BatchHeader, error));
         }
     };
@@ -194,30 +200,19 @@ fn annotate_frame(bytes: &[u8], at: usize, index: u32, on: &mut SpanCallback<'_>
                 let computed = u128::from(checksum::xxh3(&bytes[field.end()..]));
                 (computed != value).then(|| checksum_error(computed))
             }
-            frame_header::RESERVED => {
-                (value != 0).then(|| "reserved bytes must be zero".to_string())
-            }
+            frame_header::RESERVED => reserved_bytes_error(&bytes[field.at..field.end()]),
             _ => None,
         };
         on(field_span(bytes, at, &field, part, error));
     }
     let payload = read_number(bytes, &frame_header::PAYLOAD_LENGTH) as usize;
     let body = &bytes[frame_header::LEN..];
-    let colour = Colour::UserData;
+    let at = at + frame_header::LEN;
     if payload > 0 {
-        let at = at + frame_header::LEN;
-        let value = format!("{payload} bytes");
-        on(AnnotatedSpan {
-            start_position: at,
-            len: payload,
-            structure: part,
-            name: "payload",
-            value,
-            colour,
-            error: None,
-        });
+        let value = (format!("{payload} bytes"), Colour::UserData);
+        on(AnnotatedSpan::valid(at..at + payload, part, "payload", value));
     }
-    annotate_user_headers(&body[payload..], at + frame_header::LEN + payload, part, on);
+    annotate_user_headers(&body[payload..], at + payload, part, on);
 }
 
 /// Returns the length of the frame at the start of `bytes`, according to its header.
@@ -263,28 +258,13 @@ fn annotate_user_headers(
         let data = &left[tagged_field::LEN..end];
         let kind_text = HeaderKind::from_code(kind).map_or("unknown", HeaderKind::name);
         let value = HeaderValueDisplay(&HeaderValue::from_parts(kind, data)).to_string();
-        let spans = [
-            (tagged_field::KIND, kind_name, kind_text.to_string(), Colour::Dim),
-            (tagged_field::LENGTH, length_name, length.to_string(), Colour::Size),
-            (
-                Field { at: tagged_field::LEN, size: length, ..tagged_field::KIND },
-                data_name,
-                value,
-                Colour::UserData,
-            ),
-        ];
-        for (field, name, value, colour) in spans {
-            let at = at + from + field.at;
-            on(AnnotatedSpan {
-                start_position: at,
-                len: field.size,
-                structure: part,
-                name,
-                value,
-                colour,
-                error: None,
-            });
-        }
+        let span = |range: Range<usize>, name, value| {
+            AnnotatedSpan::valid(at + from + range.start..at + from + range.end, part, name, value)
+        };
+        let [kind, len] = [tagged_field::KIND, tagged_field::LENGTH].map(|it| it.at..it.end());
+        on(span(kind, kind_name, (kind_text.to_owned(), Colour::Dim)));
+        on(span(len, length_name, (length.to_string(), Colour::Size)));
+        on(span(tagged_field::LEN..end, data_name, (value, Colour::UserData)));
         from += end;
     }
 }
@@ -317,7 +297,7 @@ fn field_span(
     error: Option<String>,
 ) -> AnnotatedSpan {
     let name = field.name;
-    let (value, colour) = match (name, field.kind) {
+    let value = match (name, field.kind) {
         (name, _) if name.ends_with("checksum") => {
             (format!("{:#018x}", read_number(record, field)), Colour::Checksum)
         }
@@ -337,28 +317,19 @@ fn field_span(
         _ => (read_number(record, field).to_string(), Colour::Size),
     };
     AnnotatedSpan {
-        start_position: base + field.at,
-        len: field.size,
-        structure: part,
-        name,
-        value,
-        colour,
         error,
+        ..AnnotatedSpan::valid(base + field.at..base + field.end(), part, name, value)
     }
 }
 
 fn unparsed_span(at: usize, len: usize, name: &'static str, why: &str) -> AnnotatedSpan {
-    let value = format!("{len} bytes");
-    let error = Some(why.to_string());
-    AnnotatedSpan {
-        start_position: at,
-        len,
-        structure: EnclosingStructure::Unparsed,
-        name,
-        value,
-        colour: Colour::Dim,
-        error,
-    }
+    let value = (format!("{len} bytes"), Colour::Dim);
+    let span = AnnotatedSpan::valid(at..at + len, EnclosingStructure::Unparsed, name, value);
+    AnnotatedSpan { error: Some(why.to_owned()), ..span }
+}
+
+fn reserved_bytes_error(bytes: &[u8]) -> Option<String> {
+    first_nonzero(bytes).map(|_| "reserved bytes must be zero".to_owned())
 }
 
 fn checksum_error(computed: u128) -> String {
@@ -387,15 +358,10 @@ mod tests {
         builder.finish().expect("a batch")
     }
 
-    fn collect_spans(bytes: &[u8]) -> Vec<AnnotatedSpan> {
+    /// Annotates `bytes`, and asserts that the spans cover every byte exactly once and in order.
+    fn checked_spans(bytes: &[u8]) -> Vec<AnnotatedSpan> {
         let mut spans = Vec::new();
         annotate_batch(bytes, &mut |span| spans.push(span));
-        spans
-    }
-
-    /// Annotates `bytes`, and asserts that the spans cover every byte exactly once and in order.
-    fn collect_spans_asserting_full_coverage(bytes: &[u8]) -> Vec<AnnotatedSpan> {
-        let spans = collect_spans(bytes);
         let end = spans.iter().fold(0, |at, span| {
             assert_eq!(span.start_position, at, "{span:?}");
             at + span.len
@@ -406,7 +372,7 @@ mod tests {
 
     #[test]
     fn annotating_a_valid_batch_marks_no_field_as_invalid() {
-        let spans = collect_spans_asserting_full_coverage(&example_batch());
+        let spans = checked_spans(&example_batch());
         assert!(spans.iter().all(|piece| piece.error.is_none()), "{spans:#?}");
         let value = |name: &str| {
             spans.iter().filter(|p| p.name == name).map(|p| p.value.clone()).collect::<Vec<_>>()
@@ -424,18 +390,13 @@ mod tests {
             for bit in 0..8 {
                 let mut bytes = good.clone();
                 bytes[at] ^= 1 << bit;
-                let error = collect_spans_asserting_full_coverage(&bytes)
-                    .into_iter()
-                    .any(|span| span.error.is_some());
+                let error = checked_spans(&bytes).into_iter().any(|span| span.error.is_some());
                 assert!(error, "byte {at}, bit {bit}");
             }
         }
         for len in 0..good.len() {
             assert!(
-                collect_spans_asserting_full_coverage(&good[..len])
-                    .iter()
-                    .any(|p| p.error.is_some())
-                    || len == 0,
+                checked_spans(&good[..len]).iter().any(|p| p.error.is_some()) || len == 0,
                 "{len}"
             );
         }
@@ -446,14 +407,10 @@ mod tests {
         let mut bytes = example_batch();
         bytes[52] = 1;
         bytes[56] = 9;
-        let spans = collect_spans_asserting_full_coverage(&bytes);
+        let spans = checked_spans(&bytes);
         let id = spans.iter().find(|span| span.name == "producer_id").expect("named");
         assert!(id.value == "9" && id.error.is_some());
         bytes[52] = 0;
-        assert!(
-            collect_spans_asserting_full_coverage(&bytes)
-                .iter()
-                .all(|piece| piece.name != "producer_id")
-        );
+        assert!(checked_spans(&bytes).iter().all(|piece| piece.name != "producer_id"));
     }
 }

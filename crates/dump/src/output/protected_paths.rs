@@ -11,7 +11,7 @@ use corelog_format::{JOURNAL_DIR, parse_file_name};
 
 use crate::failure::{EscapedPath, Failure};
 use crate::output::destination::is_stdout;
-use crate::source::discover;
+use crate::source::discover::{self, parent_or_current_dir};
 use crate::source::input::is_stdin;
 
 /// Checks an output path against the protected directories: inputs, partitions and data
@@ -199,8 +199,4 @@ fn device_and_inode(metadata: &Metadata) -> (u64, u64) {
 
 fn is_same_file(path: &Path, other: &Metadata) -> bool {
     fs::metadata(path).is_ok_and(|metadata| device_and_inode(&metadata) == device_and_inode(other))
-}
-
-fn parent_or_current_dir(path: &Path) -> &Path {
-    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

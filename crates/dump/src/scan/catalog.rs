@@ -65,13 +65,13 @@ pub(crate) fn partition_directory(key: u64) -> String {
 
 /// Reads the catalog at `path`, which may be in use, or describes what is wrong with it.
 pub(crate) fn read(path: &Path) -> Result<Catalog, String> {
-    query(read_consistent_copy(path)?, read_catalog_tables)
+    query(path, read_catalog_tables)
 }
 
 /// Reads a consistent copy of a catalog that may be in use, by repeating the read until two
 /// consecutive copies are equal. Equal copies show that nothing was written during the read. The
 /// copy is then a state that a crash could leave, which redb recovers to its last commit.
-pub(super) fn read_consistent_copy(path: &Path) -> Result<Vec<u8>, String> {
+fn read_consistent_copy(path: &Path) -> Result<Vec<u8>, String> {
     let mut bytes = read_bytes(path)?;
     for _ in 1..READ_ATTEMPTS_MAX {
         if std::mem::replace(&mut bytes, read_bytes(path)?) == bytes {
@@ -90,11 +90,12 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Verifies the checksums of a catalog's `bytes`, then runs `read` on its tables.
+/// Verifies the checksums of the catalog at `path`, then runs `read` on its tables.
 pub(super) fn query<T>(
-    bytes: Vec<u8>,
+    path: &Path,
     read: impl FnOnce(&ReadTransaction) -> Result<T, Box<dyn Error>>,
 ) -> Result<T, String> {
+    let bytes = read_consistent_copy(path)?;
     let open_and_read = || {
         let copy = InMemoryBackend::new();
         copy.set_len(bytes.len() as u64)?;

@@ -14,7 +14,7 @@ use corelog_format::BatchHeader;
 
 use crate::failure::Failure;
 use crate::scan::select::Selection;
-use crate::scan::visit::{Order, for_each_batch};
+use crate::scan::visit::{BatchLocation, Order, for_each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::SymlinkPolicy;
@@ -37,6 +37,10 @@ pub(crate) struct LocatedBatchHeader {
 }
 
 impl LocatedBatchHeader {
+    fn new(file: Rc<Segment>, at: BatchLocation<'_>, header: BatchHeader) -> LocatedBatchHeader {
+        let BatchLocation { position, journal_record_incarnation, start_offset, .. } = at;
+        LocatedBatchHeader { file, position, journal_record_incarnation, header, start_offset }
+    }
     /// The offsets of the messages that are not deleted.
     pub(crate) fn offsets(&self) -> Range<u64> {
         self.header.base_offset.max(self.start_offset)..self.header.end_offset().unwrap_or(u64::MAX)
@@ -53,7 +57,7 @@ pub(crate) struct BatchCursor<'a> {
     batches_per_refill: usize,
     batches_per_refill_max: usize,
     /// In a file written by `extract`, the sort key of the last entry that was buffered.
-    last_buffered_sort_key_in_export_file: Option<(u64, u64)>,
+    last_sort_key: Option<(u64, u64)>,
 }
 
 impl<'a> BatchCursor<'a> {
@@ -72,7 +76,7 @@ impl<'a> BatchCursor<'a> {
             buffered_entries: VecDeque::new(),
             batches_per_refill: 1,
             batches_per_refill_max: (BUFFERED_ENTRIES_MAX / count).max(1),
-            last_buffered_sort_key_in_export_file: None,
+            last_sort_key: None,
         }
     }
 
@@ -104,14 +108,8 @@ impl<'a> BatchCursor<'a> {
         session: &mut Session,
         file: &Segment,
     ) -> Result<(), Failure> {
-        let BatchCursor {
-            partition,
-            selection,
-            order,
-            batches_per_refill_max: pass_len_max,
-            last_buffered_sort_key_in_export_file: last_sort_key,
-            ..
-        } = *self;
+        let BatchCursor { partition, selection, order, last_sort_key, .. } = *self;
+        let pass_len_max = self.batches_per_refill_max;
         let file = Rc::new(file.clone());
         let mut sorted = BTreeMap::new();
         let one = std::slice::from_ref(partition);
@@ -123,16 +121,7 @@ impl<'a> BatchCursor<'a> {
                 Order::Backwards => (u64::MAX - header.base_timestamp, u64::MAX - position),
             };
             if Some(sort_key) > last_sort_key && selection.matches_any_message(&batch, 0) {
-                sorted.insert(
-                    sort_key,
-                    LocatedBatchHeader {
-                        file: Rc::clone(&file),
-                        position,
-                        journal_record_incarnation: None,
-                        header,
-                        start_offset: 0,
-                    },
-                );
+                sorted.insert(sort_key, LocatedBatchHeader::new(Rc::clone(&file), at, header));
                 if sorted.len() > pass_len_max {
                     sorted.pop_last();
                 }
@@ -142,7 +131,7 @@ impl<'a> BatchCursor<'a> {
         if sorted.len() < pass_len_max {
             self.remaining_offsets = 0..0;
         }
-        self.last_buffered_sort_key_in_export_file = sorted.keys().next_back().copied();
+        self.last_sort_key = sorted.keys().next_back().copied();
         self.buffered_entries.extend(sorted.into_values());
         Ok(())
     }
@@ -165,16 +154,7 @@ impl<'a> BatchCursor<'a> {
                         ),
                     }),
                 };
-                let position = at.position;
-                let journal = at.journal_record_incarnation;
-                let header = *batch.header();
-                entries.push_back(LocatedBatchHeader {
-                    file,
-                    position,
-                    journal_record_incarnation: journal,
-                    header,
-                    start_offset: at.start_offset,
-                });
+                entries.push_back(LocatedBatchHeader::new(file, at, *batch.header()));
             }
             Ok(if entries.len() < pass_len { Flow::Continue } else { Flow::Stop })
         })?;

@@ -7,6 +7,7 @@ use corelog_format::names;
 use corelog_format::{Manifest, Mark, PartitionManifest, SLOT_LEN, SlotError, Truncation};
 
 use crate::failure::{EscapedPath, Failure};
+use crate::scan::metadata_files::split_slots;
 use crate::scan::walk::SegmentExpectations;
 use crate::session::Session;
 use crate::source::discover::{Partition, Segment};
@@ -57,10 +58,7 @@ impl DurableState {
                 Err(failure) if failure.is_not_found() => return Ok((none, None)),
                 Err(failure) => return Err(failure),
             };
-        let bytes = source.read_window(0, 2 * SLOT_LEN as u64)?;
-        let split = bytes.len().min(SLOT_LEN);
-        let (slot_a, rest) = bytes.split_at(split);
-        let slot_b = &rest[..rest.len().min(SLOT_LEN)];
+        let [slot_a, slot_b] = split_slots(source.read_window(0, 2 * SLOT_LEN as u64)?);
         Ok(match PartitionManifest::pick(slot_a, slot_b) {
             Ok(Some((manifest, _))) if manifest.truncation.pending.is_some() => {
                 let why = format!(
@@ -79,6 +77,11 @@ impl DurableState {
             }
             Err(why) => (none, Some(ManifestProblem::Damaged(why.to_string()))),
         })
+    }
+
+    /// Like [`DurableState::read`], for a caller that reports no problem with the manifest.
+    pub(crate) fn read_or_unknown(dir: &Path) -> DurableState {
+        DurableState::read(dir).map_or(DurableState::unknown(), |(durable, _)| durable)
     }
 
     /// Returns the file position below which `segment` was synced: `u64::MAX` for segments before
@@ -144,11 +147,10 @@ pub(crate) fn segment_expectations(
     durable: &DurableState,
 ) -> SegmentExpectations {
     SegmentExpectations {
-        partition_id: partition.id,
-        first_offset: segment.offset_in_name,
         durable_len: durable.durable_len(segment),
         monotonic_time_from_position: durable.first_position_written_by_corelog(segment),
         is_export_file: segment.is_export,
+        ..SegmentExpectations::new(partition.id, segment.offset_in_name)
     }
 }
 

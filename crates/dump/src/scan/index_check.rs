@@ -70,13 +70,12 @@ impl fmt::Display for IndexStatus {
 /// deletes the index file before the log file.
 pub(crate) fn is_incomplete_index_expected(segment: &Segment, durable: &DurableState) -> bool {
     let Some((base, mark)) = segment.offset_in_name.zip(durable.mark()) else { return false };
-    let start_now = || DurableState::read(segment.path.parent()?).ok()?.0.first_local_offset();
+    let start_now = || DurableState::read_or_unknown(segment.path.parent()?).first_local_offset();
     base >= mark.segment || start_now() > Some(base)
 }
 
 /// Compares index entries with batches in a single pass. Both are in ascending order, so memory use
 /// is constant.
-#[derive(Debug)]
 pub(crate) struct IndexChecker<'a> {
     segment: &'a Segment,
     durable: &'a DurableState,

@@ -42,12 +42,11 @@ pub(crate) fn visit_newest_first(
     let mut files = OpenFiles::default();
     let mut retried = None;
     while let Some(((_, log), entry)) = heads.pop_last() {
-        let LocatedBatchHeader { ref file, position, journal_record_incarnation: journal, .. } =
-            entry;
+        let file = &entry.file;
         let at = BatchLocation {
             path: &file.path,
-            position,
-            journal_record_incarnation: journal,
+            position: entry.position,
+            journal_record_incarnation: entry.journal_record_incarnation,
             names: logs[log].names.as_deref(),
             start_offset: entry.start_offset,
         };

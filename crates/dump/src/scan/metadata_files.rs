@@ -131,6 +131,12 @@ impl<T> TwoSlotRecord<T> {
     }
 }
 
+/// Returns slots A and B of a file that begins with `bytes`. They are short if the file is.
+pub(crate) fn split_slots(bytes: &[u8]) -> [&[u8]; 2] {
+    let mut slots = bytes.chunks(SLOT_LEN);
+    [(); 2].map(|()| slots.next().unwrap_or_default())
+}
+
 /// Reads a small regular file, or returns `None` if it does not exist. Links are not followed.
 pub(crate) fn read_small_file(path: &Path, len_max: u64) -> io::Result<Option<Vec<u8>>> {
     match fs::symlink_metadata(path) {

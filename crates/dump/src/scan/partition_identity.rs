@@ -35,17 +35,14 @@ struct PartitionIdentity {
 pub(super) struct CatalogPartitionIdentities {
     /// The first incarnation that the catalog issued. Copies of a catalog share this value.
     first_incarnation: u64,
-    partitions_by_key: BTreeMap<u64, PartitionIdentity>,
+    partitions: BTreeMap<u64, PartitionIdentity>,
     /// The keys and incarnations of deleted or purged partitions whose files may remain.
-    tombstone_keys_and_incarnations: BTreeSet<(u64, u64)>,
+    tombstones: BTreeSet<(u64, u64)>,
 }
 
 impl CatalogPartitionIdentities {
     pub(super) fn read(path: &Path) -> Result<CatalogPartitionIdentities, String> {
-        catalog::query(
-            catalog::read_consistent_copy(path)?,
-            CatalogPartitionIdentities::from_tables,
-        )
+        catalog::query(path, CatalogPartitionIdentities::from_tables)
     }
 
     fn from_tables(read: &ReadTransaction) -> Result<CatalogPartitionIdentities, Box<dyn Error>> {
@@ -75,16 +72,12 @@ impl CatalogPartitionIdentities {
                 }
             }
         }
-        Ok(CatalogPartitionIdentities {
-            first_incarnation,
-            partitions_by_key: partitions,
-            tombstone_keys_and_incarnations: tombstones,
-        })
+        Ok(CatalogPartitionIdentities { first_incarnation, partitions, tombstones })
     }
 
     /// Whether this incarnation of the partition with `key` is being deleted.
     pub(super) fn has_tombstone(&self, key: u64, incarnation: u64) -> bool {
-        self.tombstone_keys_and_incarnations.contains(&(key, incarnation))
+        self.tombstones.contains(&(key, incarnation))
     }
 
     /// Explains why the partition with `key` has `incarnations[0]` on this catalog's side and
@@ -99,8 +92,8 @@ impl CatalogPartitionIdentities {
         key: u64,
         incarnations: [u64; 2],
     ) -> Option<IncarnationChangeCause> {
-        let ours = self.partitions_by_key.get(&key)?;
-        let theirs = other.partitions_by_key.get(&key)?;
+        let ours = self.partitions.get(&key)?;
+        let theirs = other.partitions.get(&key)?;
         if [ours.incarnation, theirs.incarnation] != incarnations {
             None
         } else if self.first_incarnation != other.first_incarnation {
@@ -115,11 +108,8 @@ impl CatalogPartitionIdentities {
     }
 
     fn shares_a_partition_with(&self, other: &CatalogPartitionIdentities) -> bool {
-        self.partitions_by_key.iter().any(|(key, ours)| {
-            other
-                .partitions_by_key
-                .get(key)
-                .is_some_and(|theirs| theirs.incarnation == ours.incarnation)
+        self.partitions.iter().any(|(key, ours)| {
+            other.partitions.get(key).is_some_and(|theirs| theirs.incarnation == ours.incarnation)
         })
     }
 }

@@ -5,6 +5,8 @@ use corelog_format::{
     FormatErrorKind, Frame, Scan, SearchBudget, Step, may_be_payload, next_any_header,
 };
 
+use self::CandidateBatchKind::{BelongsToLog, EmbeddedInPayload, PossiblyEmbeddedInPayload};
+use self::NextBatchSearchResult::{BudgetExhaustedAt, FoundAt, NotFound};
 use crate::failure::Failure;
 use crate::source::Source;
 
@@ -75,7 +77,7 @@ pub(crate) fn find_next_batch(
     loop {
         let here = verified_batch_header_at(source, from, miss_budget)?;
         if here.is_some_and(|header| may_follow_last_valid_batch(&header, anchor)) {
-            return Ok(NextBatchSearchResult::FoundAt(from));
+            return Ok(FoundAt(from));
         }
         match here {
             Some(misplaced) => from += misplaced.batch_length,
@@ -92,7 +94,7 @@ pub(crate) fn find_next_batch(
             && (successor_offset == damaged_header.end_offset()
                 || successor_offset == expected_offset)
         {
-            return Ok(NextBatchSearchResult::FoundAt(next));
+            return Ok(FoundAt(next));
         }
     }
     // The damaged batch's header is trusted only if it has the expected offset.
@@ -103,7 +105,7 @@ pub(crate) fn find_next_batch(
     if frames_end > from
         && verified_successor_header_at(source, frames_end, anchor, miss_budget)?.is_some()
     {
-        return Ok(NextBatchSearchResult::FoundAt(frames_end));
+        return Ok(FoundAt(frames_end));
     }
     // Ignore the length in the header if it reaches past the end of the file. The extent of the
     // damaged batch is then known only from `frames_end`.
@@ -142,8 +144,7 @@ fn search_bytewise(
         at = source.position_after_file_hole(at);
         let begun = at;
         if source.len().saturating_sub(at) < HEADER_BYTES {
-            return Ok(first_ambiguous
-                .map_or(NextBatchSearchResult::NotFound, NextBatchSearchResult::FoundAt));
+            return Ok(first_ambiguous.map_or(NotFound, FoundAt));
         }
         let window = source.read_window(at, HEADER_BYTES)?;
         match next_any_header(window) {
@@ -163,11 +164,11 @@ fn search_bytewise(
                 });
                 at = match found.map(|found| found.classify(source, anchor, budget)).transpose()? {
                     None => at + 1,
-                    Some(CandidateBatchKind::BelongsToLog) => {
-                        return Ok(NextBatchSearchResult::FoundAt(at));
+                    Some(BelongsToLog) => {
+                        return Ok(FoundAt(at));
                     }
-                    Some(CandidateBatchKind::EmbeddedInPayload { end_position: end }) => end,
-                    Some(CandidateBatchKind::PossiblyEmbeddedInPayload { end_position: end }) => {
+                    Some(EmbeddedInPayload { end_position: end }) => end,
+                    Some(PossiblyEmbeddedInPayload { end_position: end }) => {
                         first_ambiguous.get_or_insert(at);
                         end
                     }
@@ -180,14 +181,11 @@ fn search_bytewise(
             // `BATCH_BYTES_MAX` bytes that batch must have ended, so stop looking for a better
             // candidate.
             if budget.for_batches_possibly_in_payloads.is_used_up() || at - from > BATCH_BYTES_MAX {
-                return Ok(NextBatchSearchResult::FoundAt(first));
+                return Ok(FoundAt(first));
             }
         }
         if budget.for_invalid_batches.is_used_up() {
-            return Ok(first_ambiguous.map_or(
-                NextBatchSearchResult::BudgetExhaustedAt(at),
-                NextBatchSearchResult::FoundAt,
-            ));
+            return Ok(first_ambiguous.map_or(BudgetExhaustedAt(at), FoundAt));
         }
     }
 }
@@ -219,42 +217,34 @@ impl CandidateBatch {
         anchor: Option<Anchor>,
         budget: &mut NextBatchSearchBudget,
     ) -> Result<CandidateBatchKind, Failure> {
-        let CandidateBatch {
-            preceding_damage:
-                DamagedBatch {
-                    start_position: from,
-                    min_end_position: known_end,
-                    declared_end_position: next_batch_at,
-                },
-            position: at,
-            header,
-        } = self;
+        let CandidateBatch { preceding_damage: damaged, position: at, ref header } = *self;
+        let known_end = damaged.min_end_position;
         if let Some(end) = self.enclosing_frame_end(source, &mut budget.for_invalid_batches)? {
-            return Ok(CandidateBatchKind::EmbeddedInPayload { end_position: end });
+            return Ok(EmbeddedInPayload { end_position: end });
         }
         if at < known_end {
-            let end = consecutive_batches_end(source, *at, header, known_end + 1)?;
-            return Ok(if end > *known_end {
-                CandidateBatchKind::BelongsToLog
+            let end = consecutive_batches_end(source, at, header, known_end + 1)?;
+            return Ok(if end > known_end {
+                BelongsToLog
             } else {
-                CandidateBatchKind::EmbeddedInPayload { end_position: end }
+                EmbeddedInPayload { end_position: end }
             });
         }
-        if !may_be_payload(at - next_batch_at) {
-            return Ok(CandidateBatchKind::BelongsToLog);
+        if !may_be_payload(at - damaged.declared_end_position) {
+            return Ok(BelongsToLog);
         }
         let has_budget = !budget.for_batches_possibly_in_payloads.is_used_up();
         let Some(anchor) = anchor.filter(|_| has_budget) else {
-            return Ok(CandidateBatchKind::BelongsToLog);
+            return Ok(BelongsToLog);
         };
-        if anchor.classify(header, at - from) == Continuity::Follows {
-            return Ok(CandidateBatchKind::BelongsToLog);
+        if anchor.classify(header, at - damaged.start_position) == Continuity::Follows {
+            return Ok(BelongsToLog);
         }
-        let end = consecutive_batches_end(source, *at, header, u64::MAX)?;
+        let end = consecutive_batches_end(source, at, header, u64::MAX)?;
         Ok(if source.is_zero_to_end(end)? {
-            CandidateBatchKind::BelongsToLog
+            BelongsToLog
         } else {
-            CandidateBatchKind::PossiblyEmbeddedInPayload { end_position: end }
+            PossiblyEmbeddedInPayload { end_position: end }
         })
     }
 
@@ -293,18 +283,18 @@ fn consecutive_batches_end(
     header: &BatchHeader,
     stop_at: u64,
 ) -> Result<u64, Failure> {
-    let mut next = Expect {
-        partition_id: Some(header.partition_id),
-        next_offset: header.end_offset(),
-        after_timestamp: None,
-        time_may_go_back: true,
-    };
+    let mut next = expect_batch(Some(header.partition_id), header.end_offset());
     let mut end = at + header.batch_length;
     while end < stop_at {
         let Some(header) = expected_batch_header_at(source, end, next)? else { break };
         (end, next.next_offset) = (end + header.batch_length, header.end_offset());
     }
     Ok(end)
+}
+
+/// Expects a batch with this partition id and offset, and with any timestamp.
+pub(crate) fn expect_batch(partition_id: Option<u64>, next_offset: Option<u64>) -> Expect {
+    Expect { partition_id, next_offset, after_timestamp: None, time_may_go_back: true }
 }
 
 /// The header of the batch at `at`, if it verifies and is as expected.
@@ -404,12 +394,7 @@ fn verified_batch_header_at(
     let len = source.len();
     let read_before = source.bytes_read();
     // Check with the same `Scan` that the walk will use when it resumes here.
-    let expect = Expect {
-        partition_id: Some(header.partition_id),
-        next_offset: Some(header.base_offset),
-        after_timestamp: None,
-        time_may_go_back: true,
-    };
+    let expect = expect_batch(Some(header.partition_id), Some(header.base_offset));
     let window = source.read_window(at, header.batch_length)?;
     let checked_bytes = match Scan::new(at, len, 0, expect).next(window) {
         Step::Batch { .. } => return Ok(Some(header)),

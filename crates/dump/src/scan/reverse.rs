@@ -160,13 +160,7 @@ mod tests {
         let file = temporary_file(&bytes);
         let mut log =
             Source::open(&file, SymlinkPolicy::Refuse, AccessOptions::default()).expect("opened");
-        let expectations = SegmentExpectations {
-            partition_id: Some(0),
-            first_offset: Some(0),
-            durable_len: 0,
-            monotonic_time_from_position: 0,
-            is_export_file: false,
-        };
+        let expectations = SegmentExpectations::new(Some(0), Some(0));
         for boundaries_max in [2, 3, 5, 16, 299, 300, 301] {
             let mut seen = Vec::new();
             let first = BatchBoundary::segment_start(expectations);

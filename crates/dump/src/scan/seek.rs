@@ -16,13 +16,11 @@ use crate::failure::Failure;
 use crate::scan::index_check::index_path_of;
 use crate::scan::select::Selection;
 use crate::scan::walk::{BatchBoundary, SegmentExpectations};
+use crate::source::discover::Segment;
 use crate::source::mmap::AccessPattern;
-use crate::source::{AccessOptions, Source, SymlinkPolicy};
+use crate::source::{AccessOptions, Source};
 
 const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
-
-/// From this batch length on, reading only the headers is faster than reading everything.
-const HEADER_ONLY_READ_THRESHOLD_BYTES: u64 = 128 * 1024;
 
 /// The index file of a segment.
 pub(crate) struct Index {
@@ -33,12 +31,9 @@ pub(crate) struct Index {
 impl Index {
     /// Opens the index of `log`. Returns `None` if it is missing, empty or unreadable, which
     /// `verify` reports.
-    pub(crate) fn open(
-        log: &std::path::Path,
-        links: SymlinkPolicy,
-        access: AccessOptions,
-    ) -> Option<Index> {
-        let mut source = Source::open(&index_path_of(log), links, access).ok()?;
+    pub(crate) fn open(log: &Segment, access: AccessOptions) -> Option<Index> {
+        let mut source =
+            Source::open(&index_path_of(&log.path), log.symlink_policy, access).ok()?;
         source.set_pattern(AccessPattern::Sparse);
         let entries = source.len() / ENTRY_BYTES;
         (entries > 0).then_some(Index { source, entry_count: entries })
@@ -149,10 +144,7 @@ fn walk_headers_to_position(
         if !is_consecutive || header.batch_length > log.len() - here.position {
             return Ok(None);
         }
-        log.set_pattern(match header.batch_length >= HEADER_ONLY_READ_THRESHOLD_BYTES {
-            true => AccessPattern::Sparse,
-            false => AccessPattern::Sequential,
-        });
+        log.set_pattern(AccessPattern::for_headers_of_batches(header.batch_length));
         here = BatchBoundary::after_batch(here.position, &header);
     }
     Ok((here.position == to).then_some(here))
@@ -174,7 +166,15 @@ fn entry_matches_batch(
     if !named || header.batch_length > log.len() - at {
         return Ok(false);
     }
-    let window = log.read_window(at, header.batch_length)?;
-    let batch = UnverifiedBatch::split_first(window).and_then(|(batch, _)| batch.verify_stored());
-    Ok(batch.is_ok())
+    is_batch_intact(log, at, &header)
+}
+
+/// Whether the batch with `header` at position `at` verifies.
+pub(crate) fn is_batch_intact(
+    log: &mut Source,
+    at: u64,
+    header: &BatchHeader,
+) -> Result<bool, Failure> {
+    let bytes = log.read_window(at, header.batch_length)?;
+    Ok(UnverifiedBatch::split_first(bytes).and_then(|(batch, _)| batch.verify_stored()).is_ok())
 }

@@ -12,8 +12,8 @@ use crate::output::render;
 use crate::scan::visible_start::visible_start;
 use crate::source::discover::Partition;
 
-/// A set of filters. A message is selected if it passes all of them.
-#[derive(Debug, Clone)]
+/// A set of filters. A message is selected if it passes all of them. The default selects nothing.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Selection {
     /// The range of message offsets. An end of `u64::MAX` means no upper bound.
     pub(crate) offsets: Range<u64>,
@@ -55,24 +55,7 @@ pub(crate) struct UserHeaderFilter {
 impl Selection {
     /// Returns a selection that matches every message.
     pub(crate) fn everything() -> Selection {
-        let offsets = 0..u64::MAX;
-        let times = 0..u64::MAX;
-        let ids = Vec::new();
-        let keys = Vec::new();
-        Selection {
-            offsets,
-            has_explicit_offset_range: false,
-            timestamps: times,
-            message_ids: ids,
-            user_header_filters: keys,
-            payload_must_match: None,
-            payload_must_not_match: None,
-            last_messages_count: None,
-            partition_end_offsets: Arc::default(),
-            includes_deleted_messages: false,
-            salvages_damaged_batches: false,
-            deleted_offsets: 0..0,
-        }
+        Selection { offsets: 0..u64::MAX, timestamps: 0..u64::MAX, ..Selection::default() }
     }
 
     /// Returns the selection for `partition`, with its visible start and its entry in
@@ -120,10 +103,7 @@ impl Selection {
             && (self.message_ids.is_empty() || self.message_ids.contains(&frame.id()))
             && self.user_header_filters.iter().all(|key| key.matches(frame))
             && self.payload_must_match.as_ref().is_none_or(|grep| grep.is_match(frame.payload()))
-            && !self
-                .payload_must_not_match
-                .as_ref()
-                .is_some_and(|grep| grep.is_match(frame.payload()))
+            && self.payload_must_not_match.as_ref().is_none_or(|it| !it.is_match(frame.payload()))
     }
 
     /// The selected messages of `batch` from the offset `from` on.

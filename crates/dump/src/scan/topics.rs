@@ -18,14 +18,15 @@ use crate::scan::durable_mark::DurableState;
 pub(crate) struct Topics {
     /// The names of each topic, by its packed [`TopicKey`].
     names_by_topic_key: HashMap<u32, Arc<TopicNames>>,
-    partition_keys_and_incarnations: Vec<(u64, u64)>,
+    /// The key and incarnation of each partition, sorted by key.
+    incarnations: Vec<(u64, u64)>,
     pub(crate) catalog: Catalog,
 }
 
 impl Topics {
     /// Reads the catalog at `path` without a lock.
     pub(crate) fn read(path: &Path) -> Result<Topics, String> {
-        catalog::query(catalog::read_consistent_copy(path)?, Topics::from_tables)
+        catalog::query(path, Topics::from_tables)
     }
 
     fn from_tables(read: &ReadTransaction) -> Result<Topics, Box<dyn Error>> {
@@ -47,7 +48,7 @@ impl Topics {
         }
         Ok(Topics {
             names_by_topic_key: names,
-            partition_keys_and_incarnations: catalog::read_partition_keys_and_incarnations(read)?,
+            incarnations: catalog::read_partition_keys_and_incarnations(read)?,
             catalog: catalog::read_catalog_tables(read)?,
         })
     }
@@ -63,7 +64,7 @@ impl Topics {
         &self,
     ) -> impl Iterator<Item = (u64, Option<Arc<TopicNames>>)> {
         let rows = self
-            .partition_keys_and_incarnations
+            .incarnations
             .iter()
             .filter(|(key, _)| !self.catalog.was_partition_dir_created(*key));
         rows.map(|(key, _)| (*key, self.names_by_topic_key.get(&topic_key(*key)).cloned()))
@@ -73,14 +74,9 @@ impl Topics {
     /// `None` if the directory's incarnation differs from the catalog's.
     pub(crate) fn names_of(&self, dir: &Path) -> Option<Arc<TopicNames>> {
         let key = partition_key(dir)?;
-        let row = self
-            .partition_keys_and_incarnations
-            .binary_search_by_key(&key, |(key, _)| *key)
-            .ok()?;
-        let stored =
-            DurableState::read(dir).ok().and_then(|(it, _)| Some(it.manifest()?.incarnation));
-        let is_listed =
-            stored.is_none_or(|stored| stored == self.partition_keys_and_incarnations[row].1);
+        let row = self.incarnations.binary_search_by_key(&key, |(key, _)| *key).ok()?;
+        let stored = DurableState::read_or_unknown(dir).manifest().map(|it| it.incarnation);
+        let is_listed = stored.is_none_or(|stored| stored == self.incarnations[row].1);
         self.names_by_topic_key.get(&topic_key(key)).filter(|_| is_listed).cloned()
     }
 }

@@ -222,7 +222,7 @@ impl SegmentBatchVisitor<'_> {
         let can_skip_start =
             selection.offsets.start > 0 || times_rise && selection.timestamps.start > 0;
         let mut index = match can_skip_start || order == Order::Backwards {
-            true => Index::open(&segment.path, segment.symlink_policy, self.session.file_access),
+            true => Index::open(segment, self.session.file_access),
             false => None,
         };
         let start = match &mut index {

@@ -27,6 +27,22 @@ pub(crate) struct SegmentExpectations {
     pub(crate) monotonic_time_from_position: u64,
     /// Whether the file is an export from `extract`, whose batches need not be consecutive.
     pub(crate) is_export_file: bool,
+    /// How batches are checked. The search after damage always verifies them in full.
+    pub(crate) level: VerificationLevel,
+}
+
+impl SegmentExpectations {
+    /// Expects a segment of which nothing is known to be durable.
+    pub(crate) fn new(partition_id: Option<u64>, first_offset: Option<u64>) -> Self {
+        SegmentExpectations {
+            partition_id,
+            first_offset,
+            durable_len: 0,
+            monotonic_time_from_position: u64::MAX,
+            is_export_file: false,
+            level: VerificationLevel::Full,
+        }
+    }
 }
 
 /// A batch or damage found by a walk. Events come in order of position.
@@ -138,40 +154,13 @@ pub(crate) fn walk(
     expectations: SegmentExpectations,
     on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
 ) -> Result<WalkResult, Failure> {
-    walk_with_verification_level(source, expectations, VerificationLevel::Full, on)
-}
-
-/// Like [`walk`], with the checks of `level`. The search after damage always verifies batches in
-/// full.
-pub(crate) fn walk_with_verification_level(
-    source: &mut Source,
-    expectations: SegmentExpectations,
-    level: VerificationLevel,
-    on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
-) -> Result<WalkResult, Failure> {
-    walk_from_with_verification_level(
-        source,
-        expectations,
-        level,
-        BatchBoundary::segment_start(expectations),
-        on,
-    )
+    walk_from(source, expectations, BatchBoundary::segment_start(expectations), on)
 }
 
 /// Walks a segment from the batch boundary `start` to its end.
 pub(crate) fn walk_from(
     source: &mut Source,
     expectations: SegmentExpectations,
-    start: BatchBoundary,
-    on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
-) -> Result<WalkResult, Failure> {
-    walk_from_with_verification_level(source, expectations, VerificationLevel::Full, start, on)
-}
-
-fn walk_from_with_verification_level(
-    source: &mut Source,
-    expectations: SegmentExpectations,
-    level: VerificationLevel,
     start: BatchBoundary,
     on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
 ) -> Result<WalkResult, Failure> {
@@ -183,7 +172,7 @@ fn walk_from_with_verification_level(
     let mut resumed_at = None;
     loop {
         let from = resumed_at.unwrap_or(start.position);
-        let broken = match scan_until_damage(source, expectations, level, from, &mut state, on)? {
+        let broken = match scan_until_damage(source, expectations, from, &mut state, on)? {
             ScanOutcome::StoppedByCallback => return Ok(state.result(0, None)),
             ScanOutcome::ReachedEnd { position: end } => {
                 return Ok(state.result(source.len() - end, None));
@@ -234,27 +223,18 @@ impl WalkState {
         }
     }
 
-    fn next_batch_expectation(&self) -> Expect {
-        Expect {
+    /// Starts a scan at file position `from`.
+    fn start_scan(&self, from: u64, len: u64, expectations: SegmentExpectations) -> Scan {
+        let expect = Expect {
             partition_id: self.expected_partition_id,
             next_offset: self.expected_offset,
             after_timestamp: self.last_timestamp,
             // Timestamps must increase only above the durable mark, so they are checked by
             // `check_batch_against_manifest` instead of by the scan.
             time_may_go_back: true,
-        }
-    }
-
-    /// Starts a scan at file position `from`.
-    fn start_scan(
-        &self,
-        from: u64,
-        len: u64,
-        expectations: SegmentExpectations,
-        level: VerificationLevel,
-    ) -> Scan {
-        let scan = Scan::new(from, len, expectations.durable_len, self.next_batch_expectation());
-        match level {
+        };
+        let scan = Scan::new(from, len, expectations.durable_len, expect);
+        match expectations.level {
             VerificationLevel::Layout => scan.layout_only(),
             VerificationLevel::Batch => scan.batch_checksum_only(),
             VerificationLevel::Full => scan,
@@ -311,13 +291,6 @@ impl WalkState {
         None
     }
 
-    fn record_damage(&mut self, durable: bool) {
-        let verdict = if durable { Verdict::Corrupt } else { Verdict::TornTail };
-        if self.verdict != Verdict::Corrupt {
-            self.verdict = verdict;
-        }
-    }
-
     /// Records that readable batches follow the damage, so it is not a torn tail. The next scan
     /// accepts any first offset, because the search for the next batch has already checked that
     /// this batch may follow the last valid one.
@@ -358,13 +331,12 @@ enum ScanOutcome {
 fn scan_until_damage(
     source: &mut Source,
     expectations: SegmentExpectations,
-    level: VerificationLevel,
     from: u64,
     state: &mut WalkState,
     on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
 ) -> Result<ScanOutcome, Failure> {
     let mut len = source.len();
-    let mut scan = state.start_scan(from, len, expectations, level);
+    let mut scan = state.start_scan(from, len, expectations);
     let mut end = from;
     let mut need = BATCH_HEADER_LEN as u64;
     loop {
@@ -393,7 +365,7 @@ fn scan_until_damage(
                 end = state.valid_end_position;
                 if expectations.is_export_file {
                     state.expect_any_batch();
-                    scan = state.start_scan(end, len, expectations, level);
+                    scan = state.start_scan(end, len, expectations);
                 }
                 need = BATCH_HEADER_LEN as u64;
                 if on(WalkEvent::Batch { position: at, batch, findings })? == Flow::Stop {
@@ -421,11 +393,13 @@ fn scan_until_damage(
             if end > from {
                 state.expect_successor_of_last_batch();
             }
-            scan = state.start_scan(end, len, expectations, level);
+            scan = state.start_scan(end, len, expectations);
             need = BATCH_HEADER_LEN as u64;
             continue;
         }
-        state.record_damage(durable);
+        if state.verdict != Verdict::Corrupt {
+            state.verdict = if durable { Verdict::Corrupt } else { Verdict::TornTail };
+        }
         let offset = state.last_valid_batch.map(|a| a.next_offset).or(expectations.first_offset);
         on(WalkEvent::Damage { position: at, expected_offset: offset, why })?;
         return Ok(ScanOutcome::Damaged { position: at });

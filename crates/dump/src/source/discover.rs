@@ -25,7 +25,7 @@ use crate::source::kind::{self, ContentKind};
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 /// A segment file that a command works on.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Segment {
     pub(crate) path: PathBuf,
     /// The first offset according to the file name, or `None` for a copy under another name.
@@ -44,28 +44,12 @@ pub(crate) struct Segment {
 impl Segment {
     /// A log file that was found by listing a partition directory.
     pub(crate) fn from_dir_listing(path: PathBuf, offset: u64) -> Segment {
-        let named_offset = Some(offset);
-        let links = SymlinkPolicy::Refuse;
-        Segment {
-            path,
-            offset_in_name: named_offset,
-            symlink_policy: links,
-            temporary_copy: None,
-            is_index: false,
-            is_export: false,
-        }
+        Segment { path, offset_in_name: Some(offset), ..Segment::default() }
     }
 
     /// A file whose name states no offset, such as a journal.
     pub(crate) fn without_offset_in_name(path: PathBuf, links: SymlinkPolicy) -> Segment {
-        Segment {
-            path,
-            offset_in_name: None,
-            symlink_policy: links,
-            temporary_copy: None,
-            is_index: false,
-            is_export: false,
-        }
+        Segment { path, symlink_policy: links, ..Segment::default() }
     }
 
     /// Opens the file, or its temporary copy if it has one.
@@ -96,7 +80,7 @@ impl Segment {
 }
 
 /// The segment files of one directory, sorted by first offset.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Partition {
     pub(crate) dir: PathBuf,
     /// The partition's id, if the directory's path ends in `partitions/{id}`.
@@ -204,19 +188,14 @@ impl Discovery {
         }
         let named = path.file_name().and_then(OsStr::to_str).and_then(parse_file_name);
         let named_offset = named.filter(|(_, of)| *of == FileKind::Log).map(|(offset, _)| offset);
-        let dir = match path.parent() {
-            // Standard input does not belong to the partition in the working directory.
-            _ if input::is_stdin(path) => path,
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
-            _ => Path::new("."),
-        };
-        let path = path.to_path_buf();
+        // Standard input does not belong to the partition in the working directory.
+        let dir = if input::is_stdin(path) { path } else { parent_or_current_dir(path) };
         let is_index = kind == ContentKind::Index;
         let segment = Segment {
             offset_in_name: named_offset,
             temporary_copy: spool,
             is_index,
-            ..Segment::without_offset_in_name(path, SymlinkPolicy::Follow)
+            ..Segment::without_offset_in_name(path.to_path_buf(), SymlinkPolicy::Follow)
         };
         let is_export = !is_index && export::is_export(&segment);
         self.add_standalone_file(dir, segment, is_export);
@@ -238,10 +217,8 @@ impl Discovery {
             None => self.partitions.push(Partition {
                 dir: dir.to_path_buf(),
                 id: partition_id(dir),
-                names: None,
                 segments: vec![segment],
-                has_all_segments: false,
-                ignored_entry_messages: Vec::new(),
+                ..Partition::default()
             }),
         }
     }
@@ -312,10 +289,7 @@ impl Discovery {
                 None => self.record_ignored(&path, "not a complete copy from a segment"),
                 Some(_) if !file_type.is_file() => self.record_ignored(&path, "not a regular file"),
                 Some(kind) if kind == wanted => {
-                    segments.push(Segment {
-                        is_index,
-                        ..Segment::without_offset_in_name(path, SymlinkPolicy::Refuse)
-                    });
+                    segments.push(Segment { path, is_index, ..Segment::default() });
                 }
                 Some(_) => {}
             }
@@ -324,15 +298,10 @@ impl Discovery {
             self.record_ignored(dir, "it has no file that this command reads");
             return Ok(());
         }
-        let dir = dir.to_path_buf();
-        let ignored = Vec::new();
         self.partitions.push(Partition {
-            dir,
-            id: None,
-            names: None,
+            dir: dir.to_path_buf(),
             segments,
-            has_all_segments: false,
-            ignored_entry_messages: ignored,
+            ..Partition::default()
         });
         Ok(())
     }
@@ -422,16 +391,13 @@ impl Discovery {
         for (_, path) in indexes {
             self.record_ignored(&path, "index file without a log file");
         }
-        let id = partition_id(dir);
-        let dir = dir.to_path_buf();
-        let ignored = self.ignored_entry_messages[ignored_before..].to_vec();
         self.partitions.push(Partition {
-            dir,
-            id,
+            dir: dir.to_path_buf(),
+            id: partition_id(dir),
             names: None,
             segments,
             has_all_segments: true,
-            ignored_entry_messages: ignored,
+            ignored_entry_messages: self.ignored_entry_messages[ignored_before..].to_vec(),
         });
         Ok(())
     }
@@ -530,4 +496,15 @@ pub(crate) fn partition_id(dir: &Path) -> Option<u64> {
 
 pub(crate) fn parent_or_current_dir(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Returns the directory of a partition's topic. If the path as given does not show it, tries the
+/// absolute and then the canonical path.
+pub(crate) fn topic_dir(partition: &Path) -> Option<PathBuf> {
+    let spellings =
+        [Ok(partition.to_owned()), std::path::absolute(partition), partition.canonicalize()];
+    spellings.into_iter().flatten().find_map(|dir| {
+        let partitions = dir.parent().filter(|it| it.ends_with(PARTITIONS_DIR))?;
+        Some(parent_or_current_dir(partitions).to_owned())
+    })
 }

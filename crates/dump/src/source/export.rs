@@ -9,16 +9,14 @@
 use std::path::{Path, PathBuf};
 
 use corelog_format::names::{EXPORT_SUFFIX, INDEX_SUFFIX, LOG_SUFFIX, MANIFEST_FILE, with_suffix};
-use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FileKind, UnverifiedBatch, parse_file_name};
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FileKind, parse_file_name};
 
-use super::discover::{Segment, partition_id};
+use super::discover::{Segment, parent_or_current_dir, partition_id};
 use super::mmap::AccessPattern;
-use super::{AccessOptions, Source, input, kind};
+use super::{AccessOptions, input, kind};
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::resync::{self, NextBatchSearchBudget, NextBatchSearchResult};
-
-/// From this batch length on, reading only the headers is faster than reading everything.
-const HEADER_ONLY_SCAN_BATCH_BYTES_MIN: u64 = 128 << 10;
+use crate::scan::seek::is_batch_intact;
 
 /// The notice that commands print when they read an export.
 pub(crate) const READ_AS_EXPORT_NOTICE: &str =
@@ -68,7 +66,7 @@ pub(crate) fn hint_to_rename_possible_export(
 /// Whether nothing beside the file indicates that it belongs to a partition.
 fn is_outside_partition(path: &Path) -> bool {
     let manifest = path.with_file_name(MANIFEST_FILE);
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let dir = parent_or_current_dir(path);
     !manifest.exists() && !with_suffix(path, INDEX_SUFFIX).exists() && partition_id(dir).is_none()
 }
 
@@ -109,12 +107,7 @@ fn has_nonconsecutive_batches(file: &Segment) -> Result<bool, Failure> {
                 has_jump |= is_batch_intact(&mut source, at - before.batch_length, &before)?;
             }
         }
-        let is_large = header.batch_length >= HEADER_ONLY_SCAN_BATCH_BYTES_MIN;
-        source.set_pattern(if is_large {
-            AccessPattern::Sparse
-        } else {
-            AccessPattern::Sequential
-        });
+        source.set_pattern(AccessPattern::for_headers_of_batches(header.batch_length));
         (at, previous) = (at + header.batch_length, Some(header));
     }
     Ok(has_jump)
@@ -123,9 +116,4 @@ fn has_nonconsecutive_batches(file: &Segment) -> Result<bool, Failure> {
 /// Whether `next` may follow `previous` in a segment.
 pub(crate) fn are_consecutive(previous: &BatchHeader, next: &BatchHeader) -> bool {
     previous.partition_id == next.partition_id && previous.end_offset() == Some(next.base_offset)
-}
-
-fn is_batch_intact(source: &mut Source, at: u64, header: &BatchHeader) -> Result<bool, Failure> {
-    let bytes = source.read_window(at, header.batch_length)?;
-    Ok(UnverifiedBatch::split_first(bytes).and_then(|(batch, _)| batch.verify_stored()).is_ok())
 }

@@ -20,6 +20,13 @@ pub(crate) enum AccessPattern {
     Sparse,
 }
 
+impl AccessPattern {
+    /// The faster way to read only the headers of batches that are `batch_length` bytes long.
+    pub(crate) fn for_headers_of_batches(batch_length: u64) -> AccessPattern {
+        if batch_length >= 128 << 10 { AccessPattern::Sparse } else { AccessPattern::Sequential }
+    }
+}
+
 /// The maximum number of guarded mappings. If no slot is free, the file is not mapped.
 const GUARD_SLOT_COUNT: usize = 256;
 

@@ -65,15 +65,15 @@ pub(crate) struct AccessOptions {
 /// Whether the last component of a path may be a symbolic link. A path that the user names may be
 /// one. An entry found in a directory may not, so that a planted link never leads out of the data
 /// directory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum SymlinkPolicy {
     Follow,
+    #[default]
     Refuse,
 }
 
 /// An open file that is read as borrowed byte slices ("windows"). Nothing is read beyond its length
 /// at open or at the last `refresh_len_and_discard_buffer`.
-#[derive(Debug)]
 pub(crate) struct Source {
     path: PathBuf,
     file: File,
@@ -81,7 +81,6 @@ pub(crate) struct Source {
     modified_at_open: Option<SystemTime>,
     lock_status: FlockStatus,
     backend: Backend,
-    bytes_per_read: u64,
     pattern: AccessPattern,
     progress: Option<FileReadProgress>,
     rereads_left: u32,
@@ -139,22 +138,16 @@ impl Source {
             // small.
             None => Backend::Buffered(BlockReader::new()),
         };
-        let progress = FileReadProgress::for_file(path, len);
-        let path = path.to_path_buf();
-        let pattern = AccessPattern::Sequential;
-        let step_bytes = SEQUENTIAL_READ_BYTES;
-        let rereads_left = REREADS_MAX;
         Ok(Source {
-            path,
+            path: path.to_path_buf(),
             file,
             len,
             modified_at_open: metadata.modified().ok(),
             lock_status,
             backend,
-            bytes_per_read: step_bytes,
-            pattern,
-            progress,
-            rereads_left,
+            pattern: AccessPattern::Sequential,
+            progress: FileReadProgress::for_file(path, len),
+            rereads_left: REREADS_MAX,
         })
     }
 
@@ -185,6 +178,10 @@ impl Source {
             Backend::Mapped(_) | Backend::Buffered(_) => Vec::new(),
             Backend::FullScan(whole) => whole.unreadable_ranges(),
         }
+    }
+
+    pub(crate) fn unreadable_bytes(&self) -> u64 {
+        self.unreadable_ranges().iter().map(|range| range.end - range.start).sum()
     }
 
     /// The length of the file at open or at the last `refresh_len_and_discard_buffer`.
@@ -227,10 +224,6 @@ impl Source {
         if let Backend::Mapped(map) = &self.backend {
             map.advise(pattern);
         }
-        self.bytes_per_read = match pattern {
-            AccessPattern::Sequential => SEQUENTIAL_READ_BYTES,
-            AccessPattern::Sparse => SPARSE_READ_BYTES,
-        };
     }
 
     /// Returns at least `len` bytes from file position `at`, or fewer at the end of the file.
@@ -239,23 +232,22 @@ impl Source {
     pub(crate) fn read_window(&mut self, at: u64, len: u64) -> Result<&[u8], Failure> {
         let at = at.min(self.len);
         let end = at.saturating_add(len).min(self.len);
-        let ahead = end.max(at.saturating_add(self.bytes_per_read).min(self.len));
+        let bytes_per_read = match self.pattern {
+            AccessPattern::Sequential => SEQUENTIAL_READ_BYTES,
+            AccessPattern::Sparse => SPARSE_READ_BYTES,
+        };
+        let ahead = end.max(at.saturating_add(bytes_per_read).min(self.len));
         if let Some(progress) = &mut self.progress {
             progress.update(at..end);
         }
+        let file = FileRef { file: &self.file, path: &self.path, len: self.len };
         match &mut self.backend {
             Backend::Mapped(map) if map.was_truncated() => {
                 Err(file_shrank_error(&self.file, &self.path, self.len))
             }
             Backend::Mapped(map) => Ok(&map[at as usize..ahead as usize]),
-            Backend::Buffered(reader) => {
-                let of = FileRef { file: &self.file, path: &self.path, len: self.len };
-                reader.read_window(&of, at, end, ahead)
-            }
-            Backend::FullScan(whole) => {
-                let of = FileRef { file: &self.file, path: &self.path, len: self.len };
-                whole.read_window(&of, at, end, ahead)
-            }
+            Backend::Buffered(reader) => reader.read_window(&file, at, end, ahead),
+            Backend::FullScan(whole) => whole.read_window(&file, at, end, ahead),
         }
     }
 
@@ -388,14 +380,4 @@ fn enable_direct_io(file: &File, path: &Path, is_required: bool) -> Result<(), F
 fn file_shrank_error(file: &File, path: &Path, old_len: u64) -> Failure {
     let new_len = file.metadata().map_or(0, |metadata| metadata.len());
     Failure::FileShrank { path: path.to_path_buf(), old_len, new_len }
-}
-
-impl std::fmt::Debug for Backend {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Backend::Mapped(_) => "Mapped",
-            Backend::Buffered(_) => "Read",
-            Backend::FullScan(_) => "Whole",
-        })
-    }
 }

@@ -26,13 +26,8 @@ pub(super) async fn check_partition(
     args: &BucketArgs,
 ) -> Result<RemotePartitionReport, Failure> {
     let RemotePartition { stream, topic, partition, incarnation } = remote_partition;
-    let mut report = RemotePartitionReport {
-        stream,
-        topic,
-        partition,
-        incarnation,
-        ..RemotePartitionReport::default()
-    };
+    let mut report =
+        RemotePartitionReport { stream, topic, partition, incarnation, ..Default::default() };
     let key = manifest_key(incarnation);
     // Read the manifest before listing the objects, because an object is uploaded before the
     // manifest refers to it.

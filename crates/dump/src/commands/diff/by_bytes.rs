@@ -185,8 +185,7 @@ impl<'a> LogReader<'a> {
         let at = self.position;
         let durable = durable_mark::DurableState::unknown();
         let expectations = durable_mark::segment_expectations(partition, segment, &durable);
-        let index = Index::open(&segment.path, segment.symlink_policy, session.file_access);
-        let start = match index {
+        let start = match Index::open(segment, session.file_access) {
             Some(mut index) => index.seek_at_or_before(source, expectations, at, u64::MAX)?,
             None => None,
         };

@@ -36,13 +36,15 @@ pub(super) struct FollowedJournals {
 
 struct JournalReader {
     follower: JournalFollower,
-    records_to_reread_by_incarnation: HashMap<u64, RecordsToReread>,
+    /// By the incarnation of their partition.
+    deferred: HashMap<u64, RecordsToReread>,
 }
 
 /// The range of one partition's records that were skipped and must be read again.
 struct RecordsToReread {
-    first_record_group_position: u64,
-    last_record_group_position: u64,
+    /// The positions of the groups that hold the first and the last record.
+    first_group: u64,
+    last_group: u64,
     offsets: Range<u64>,
 }
 
@@ -66,8 +68,7 @@ impl FollowedJournals {
         ends: &[u64],
         mut tails: FollowedPartitionsByIncarnation<'_>,
     ) -> Result<(), Failure> {
-        for (JournalReader { follower: feed, records_to_reread_by_incarnation: deferred }, end) in
-            self.readers.values_mut().zip(ends)
+        for (JournalReader { follower: feed, deferred }, end) in self.readers.values_mut().zip(ends)
         {
             let mut skip = |_: &mut Session, record: VerifiedRecord<'_>| {
                 match tails.get_mut(&record.incarnation).filter(|tail| tail.is_whole_dir_selected())
@@ -95,8 +96,7 @@ impl FollowedJournals {
         let mut has_more = false;
         for reader in self.readers.values_mut() {
             reader.rewind_to_deferred_records(&mut tails);
-            let JournalReader { follower: feed, records_to_reread_by_incarnation: deferred } =
-                reader;
+            let JournalReader { follower: feed, deferred } = reader;
             let limit = feed.next_group_position() + BYTES_PER_POLL;
             has_more |=
                 feed.read_groups_and_check_for_more(session, limit, &mut |session, record| {
@@ -121,10 +121,8 @@ impl FollowedJournals {
                 match JournalFollower::open(file, access_options_without_mmap(session)) {
                     Err(failure) if failure.is_not_found() => {}
                     feed => {
-                        _ = entry.insert(JournalReader {
-                            follower: feed?,
-                            records_to_reread_by_incarnation: HashMap::new(),
-                        })
+                        _ = entry
+                            .insert(JournalReader { follower: feed?, deferred: HashMap::new() })
                     }
                 }
             }
@@ -137,24 +135,18 @@ impl JournalReader {
     /// Rewinds to the deferred records that can be printed now, and forgets deferred records that
     /// were drained to segments.
     fn rewind_to_deferred_records(&mut self, tails: &mut FollowedPartitionsByIncarnation<'_>) {
-        self.records_to_reread_by_incarnation.retain(|incarnation, deferred| {
-            match tails.get_mut(incarnation) {
-                _ if deferred.last_record_group_position
-                    < self.follower.oldest_group_position() =>
-                {
-                    false
+        self.deferred.retain(|incarnation, deferred| match tails.get_mut(incarnation) {
+            _ if deferred.last_group < self.follower.oldest_group_position() => false,
+            None => true,
+            Some(tail) if tail.next_offset() < deferred.offsets.start => {
+                tail.set_pending_journal_record_offset(deferred.offsets.start);
+                true
+            }
+            Some(tail) => {
+                if tail.next_offset() < deferred.offsets.end {
+                    self.follower.rewind(deferred.first_group);
                 }
-                None => true,
-                Some(tail) if tail.next_offset() < deferred.offsets.start => {
-                    tail.set_pending_journal_record_offset(deferred.offsets.start);
-                    true
-                }
-                Some(tail) => {
-                    if tail.next_offset() < deferred.offsets.end {
-                        self.follower.rewind(deferred.first_record_group_position);
-                    }
-                    false
-                }
+                false
             }
         });
     }
@@ -168,12 +160,8 @@ fn record_offset_range(record: &VerifiedRecord<'_>) -> Range<u64> {
 fn defer_record(deferred: &mut HashMap<u64, RecordsToReread>, record: &VerifiedRecord<'_>) {
     let group = record.group_position;
     let offsets = record_offset_range(record);
-    let first = RecordsToReread {
-        first_record_group_position: group,
-        last_record_group_position: group,
-        offsets: offsets.clone(),
-    };
+    let first = RecordsToReread { first_group: group, last_group: group, offsets: offsets.clone() };
     let all = deferred.entry(record.incarnation).or_insert(first);
-    all.last_record_group_position = all.last_record_group_position.max(group);
+    all.last_group = all.last_group.max(group);
     all.offsets.end = all.offsets.end.max(offsets.end);
 }

@@ -1,6 +1,6 @@
 //! Reads the batches of one segment while an engine appends to it.
 
-use corelog_format::{Anchor, BATCH_HEADER_LEN, Batch, Expect, Scan, Step, first_nonzero};
+use corelog_format::{Anchor, BATCH_HEADER_LEN, Batch, Scan, Step, first_nonzero};
 
 use super::StartFrom;
 use crate::failure::{EscapedPath, Failure};
@@ -45,31 +45,21 @@ impl SegmentReader {
         source.bypass_page_cache();
         let expectations =
             durable_mark::segment_expectations(partition, segment, &DurableState::unknown());
-        let mut position = BatchBoundary::segment_start(expectations);
-        let mut index = Index::open(
-            &segment.path,
-            segment.symlink_policy,
-            AccessOptions { ignore_locks: true, ..access },
-        );
-        match (from, &mut index) {
-            (StartFrom::Start, _) => {}
-            (StartFrom::Offset(_), None) => {}
-            (StartFrom::Offset(_), Some(index)) => {
-                position = index
-                    .seek_to_selection(&mut source, expectations, selection, false)?
-                    .unwrap_or(position);
+        let unlocked = AccessOptions { ignore_locks: true, ..access };
+        let len = source.len();
+        let indexed = match (from, Index::open(segment, unlocked)) {
+            (StartFrom::Start, _) | (_, None) => None,
+            (StartFrom::Offset(_), Some(mut index)) => {
+                index.seek_to_selection(&mut source, expectations, selection, false)?
             }
-            (StartFrom::End, index) => {
-                if let Some(index) = index {
-                    let end = source.len();
-                    position = index
-                        .seek_at_or_before(&mut source, expectations, end, u64::MAX)?
-                        .unwrap_or(position);
-                }
-                position = source.retry_if_truncated(|source| {
-                    find_end_of_last_batch(source, expectations, position)
-                })?;
+            (StartFrom::End, Some(mut index)) => {
+                index.seek_at_or_before(&mut source, expectations, len, u64::MAX)?
             }
+        };
+        let mut position = indexed.unwrap_or(BatchBoundary::segment_start(expectations));
+        if from == StartFrom::End {
+            position = source
+                .retry_if_truncated(|it| find_end_of_last_batch(it, expectations, position))?;
         }
         source.refresh_len_and_discard_buffer()?;
         Ok(SegmentReader {
@@ -100,12 +90,7 @@ impl SegmentReader {
         self.last_verification_error.clear();
         let at = self.position.position;
         let len = self.source.len();
-        let expect = Expect {
-            partition_id: self.position.partition_id,
-            next_offset: self.position.next_offset,
-            after_timestamp: None,
-            time_may_go_back: true,
-        };
+        let expect = resync::expect_batch(self.position.partition_id, self.position.next_offset);
         let mut need = BATCH_HEADER_LEN as u64;
         for _ in 0..2 {
             let window = self.source.read_window(at, need)?;

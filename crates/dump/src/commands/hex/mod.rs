@@ -136,13 +136,8 @@ struct BatchFinder<'a> {
 struct FoundBatch {
     position: u64,
     bytes: Vec<u8>,
-    validity: BatchValidity,
-}
-
-/// Whether the found bytes are a valid batch or damage.
-enum BatchValidity {
-    Valid { base_offset: u64 },
-    Damaged { start_position: u64, why: FormatError },
+    /// The base offset of a valid batch, or the damage that the batch is part of.
+    validity: Result<u64, DamagedRange>,
 }
 
 /// A range of bytes that should hold a batch but does not verify.
@@ -191,18 +186,17 @@ impl BatchFinder<'_> {
                     return Ok(Flow::Stop);
                 }
                 damaged = None;
-                if self.is_target_in_batch(
-                    at,
-                    header.base_offset,
-                    header.end_offset(),
-                    header.batch_length,
-                ) {
-                    let state = BatchValidity::Valid { base_offset: header.base_offset };
-                    found = Some(FoundBatch {
-                        position: at,
-                        bytes: batch.bytes().to_vec(),
-                        validity: state,
-                    });
+                let holds_target = match self.target {
+                    SearchTarget::Offset(offset) => {
+                        header.base_offset <= offset
+                            && header.end_offset().is_none_or(|end| offset < end)
+                    }
+                    SearchTarget::Position(position) => position < at + header.batch_length,
+                };
+                if holds_target {
+                    let bytes = batch.bytes().to_vec();
+                    found =
+                        Some(FoundBatch { position: at, bytes, validity: Ok(header.base_offset) });
                     return Ok(Flow::Stop);
                 }
                 Ok(Flow::Continue)
@@ -222,7 +216,7 @@ impl BatchFinder<'_> {
         expectations: SegmentExpectations,
         selection: &Selection,
     ) -> Result<BatchBoundary, Failure> {
-        let index = Index::open(&self.segment.path, self.segment.symlink_policy, self.access);
+        let index = Index::open(self.segment, self.access);
         let start = match (index, self.target) {
             (None, _) => None,
             (Some(mut index), SearchTarget::Offset(_)) => {
@@ -233,13 +227,6 @@ impl BatchFinder<'_> {
             }
         };
         Ok(start.unwrap_or(BatchBoundary::segment_start(expectations)))
-    }
-
-    fn is_target_in_batch(&self, at: u64, base: u64, end: Option<u64>, len: u64) -> bool {
-        match self.target {
-            SearchTarget::Offset(offset) => base <= offset && end.is_none_or(|end| offset < end),
-            SearchTarget::Position(position) => at <= position && position < at + len,
-        }
     }
 
     fn may_contain_target(&self, damaged: &DamagedRange) -> bool {
@@ -270,11 +257,7 @@ impl DamagedRange {
         let length = self.batch_length_from_header(source, at)?.unwrap_or(available);
         let window = source.read_window(at, length)?;
         let bytes = window[..window.len().min(length as usize)].to_vec();
-        Ok(FoundBatch {
-            position: at,
-            bytes,
-            validity: BatchValidity::Damaged { start_position: self.start_position, why: self.why },
-        })
+        Ok(FoundBatch { position: at, bytes, validity: Err(self) })
     }
 
     /// Returns the start of the next batch, if the target is after the batch at `at`.
@@ -320,21 +303,15 @@ impl FoundBatch {
         args: &HexArgs,
     ) -> Result<(), Failure> {
         let FoundBatch { position: at, bytes, validity: state } = self;
-        let (wanted, why) = match (target, state) {
-            (SearchTarget::Offset(offset), BatchValidity::Valid { base_offset }) => {
-                (FrameSelection::WithOffsetDelta(offset - base_offset), None)
+        let wanted = match (target, state) {
+            (SearchTarget::Position(position), _) => FrameSelection::ContainingByte(position - at),
+            (SearchTarget::Offset(offset), Ok(base)) => {
+                FrameSelection::WithOffsetDelta(offset - base)
             }
-            (SearchTarget::Position(position), BatchValidity::Valid { .. }) => {
-                (FrameSelection::ContainingByte(position - at), None)
-            }
-            (SearchTarget::Offset(_), BatchValidity::Damaged { why, .. }) => {
-                (FrameSelection::Nothing, Some(*why))
-            }
-            (SearchTarget::Position(position), BatchValidity::Damaged { why, .. }) => {
-                (FrameSelection::ContainingByte(position - at), Some(*why))
-            }
+            (SearchTarget::Offset(_), Err(_)) => FrameSelection::Nothing,
         };
-        if let BatchValidity::Damaged { start_position: from, why } = state {
+        let why = state.as_ref().err().map(|damaged| damaged.why);
+        if let Err(DamagedRange { start_position: from, why, .. }) = state {
             session.record_damage();
             session
                 .print_diagnostic(format_args!("{}: damage at {from}: {why}", EscapedPath(path)))?;

@@ -27,13 +27,7 @@ fn find_batch_after_truncation(
     let mut source = Source::open(&segment.path, segment.symlink_policy, access).expect("opened");
     set_len(&file, len as u64);
     let selection = Selection { offsets: offset..offset + 1, ..Selection::everything() };
-    let expectations = SegmentExpectations {
-        partition_id: Some(0),
-        first_offset: Some(0),
-        durable_len: 0,
-        monotonic_time_from_position: u64::MAX,
-        is_export_file: false,
-    };
+    let expectations = SegmentExpectations::new(Some(0), Some(0));
     let finder = BatchFinder { access, segment: &segment, target: SearchTarget::Offset(offset) };
     source.retry_if_truncated(|source| finder.find(source, expectations, &selection))
 }
@@ -51,10 +45,7 @@ fn a_batch_search_never_returns_bytes_that_were_truncated_after_the_file_was_ope
             let found = find_batch_after_truncation(&bytes, len, map, 1)
                 .expect("the search succeeds")
                 .expect("the batch is found");
-            assert!(
-                matches!(found.validity, BatchValidity::Valid { base_offset: 1 }),
-                "{map} {len}"
-            );
+            assert!(matches!(found.validity, Ok(1)), "{map} {len}");
             assert_eq!((found.position, &found.bytes[..]), (second as u64, &bytes[second..third]));
         }
         // The file is truncated inside the batch. With `pread`, the search finds half a batch. With
@@ -65,9 +56,7 @@ fn a_batch_search_never_returns_bytes_that_were_truncated_after_the_file_was_ope
                 assert_eq!(old_len, bytes.len() as u64)
             }
             (false, Ok(Some(half))) => {
-                assert!(
-                    matches!(half.validity, BatchValidity::Damaged { start_position: from, .. } if from == second as u64)
-                );
+                assert!(half.validity.is_err_and(|it| it.start_position == second as u64));
                 assert_eq!(half.bytes, &bytes[second..second + 9_000]);
             }
             (_, half) => panic!("{map}: {:?}", half.map(|found| found.map(|found| found.position))),

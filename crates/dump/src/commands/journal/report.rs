@@ -14,7 +14,7 @@ use crate::output::finding::Finding;
 use crate::output::json::{self, JsonName};
 use crate::output::line_wrap::WrappedLine;
 use crate::scan::journal::backlog::end_offset;
-use crate::scan::journal::directory::Journals;
+use crate::scan::journal::directory::LOST_RECORDS_ADVICE;
 use crate::scan::journal::file::{FileHeaderState, Journal};
 use crate::scan::walk::Verdict;
 use crate::session::Session;
@@ -202,7 +202,7 @@ impl Display for JournalReport {
         }
         self.findings.iter().try_for_each(|it| writeln!(f, "          finding: {}", it.detail))?;
         if self.has_lost_synced_records {
-            let remedy = Journals::advice_for_lost_records();
+            let remedy = LOST_RECORDS_ADVICE;
             writeln!(f, "          its partitions may have lost their last batches; {remedy}")?;
         }
         Ok(())

@@ -8,10 +8,9 @@ mod summary_table;
 mod table;
 
 use std::borrow::Cow;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use corelog_format::{FileKind, parse_file_name};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -33,7 +32,7 @@ use crate::scan::select::Selection;
 use crate::scan::visit::Order;
 use crate::session::Session;
 use crate::source::Source;
-use crate::source::discover::{AcceptedInputs, Partition, Segment};
+use crate::source::discover::{AcceptedInputs, Partition, Segment, relist_partition};
 
 /// The totals of one segment's batch headers. Batches that hold only deleted messages are left out.
 #[derive(Debug, Default, Serialize, JsonSchema)]
@@ -171,7 +170,7 @@ fn read_partition(
     let visible_start = selection.visible_start();
     let mut backlog = Backlog::read_and_report_damage(session, partition, selection)?;
     let mut coverage = OffsetGapDetector::new(partition, &backlog, selection, Order::Forwards);
-    let durable = DurableState::read(&partition.dir).map_or(DurableState::unknown(), |(it, _)| it);
+    let durable = DurableState::read_or_unknown(&partition.dir);
     let mut segments = Vec::new();
     for (index, segment) in partition.segments.iter().enumerate() {
         let listed = read_segment(session, partition, segment, &durable, visible_start);
@@ -285,20 +284,8 @@ fn summarise_headers(
 /// `partition` holds only those, so the directory is listed to find the others.
 fn is_sealed(partition: &Partition, segment: &Segment) -> bool {
     let Some(own) = segment.offset_in_name else { return false };
-    let later = |offset: Option<u64>| offset.is_some_and(|offset| offset > own);
-    if partition.segments.iter().any(|other| later(other.offset_in_name)) {
-        return true;
-    }
-    !partition.has_all_segments
-        && segment_base_offsets(&partition.dir).any(|name| later(Some(name)))
-}
-
-/// Returns the base offsets in the names of the segment files in `dir`.
-fn segment_base_offsets(dir: &Path) -> impl Iterator<Item = u64> {
-    std::fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| {
-        match entry.file_name().to_str().and_then(parse_file_name) {
-            Some((offset, FileKind::Log)) => Some(offset),
-            _ => None,
-        }
-    })
+    let has_later = |it: &Partition| it.segments.iter().any(|it| it.offset_in_name > Some(own));
+    has_later(partition)
+        || !partition.has_all_segments
+            && relist_partition(&partition.dir).is_some_and(|it| has_later(&it))
 }

@@ -6,7 +6,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use corelog_format::names::PARTITIONS_DIR;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -21,7 +20,7 @@ use crate::output::topic_names::{self, TopicNames};
 use crate::output::units::HumanBytes;
 use crate::scan::tiered::local_manifest;
 use crate::session::Session;
-use crate::source::discover::Partition;
+use crate::source::discover::{Partition, topic_dir};
 use crate::source::input::is_stdin;
 
 /// The number of other files that the text names. It gives one sum for the smaller ones.
@@ -137,7 +136,10 @@ impl UsageSummary {
         if partition.has_all_segments && !self.added.insert(canonical_path(dir)) {
             return Ok(());
         }
-        let path = topic_dir(dir);
+        let path = match topic_dir(dir) {
+            Some(topic) if topic == Path::new(".") => canonical_path(&topic),
+            topic => topic.unwrap_or_else(|| dir.clone()),
+        };
         let sums = UsageTotals::of_partition(session, &mut self.meter, partition, listing)?;
         let row = *self.rows.entry((canonical_path(&path), names.is_some())).or_insert_with(|| {
             self.topics.push(TopicTotals {
@@ -310,16 +312,6 @@ impl UsageTotals {
         let known = self.evicted_bytes.0.zip(other.evicted_bytes.0);
         self.evicted_bytes.0 = known.map(|(sum, value)| sum.saturating_add(value));
     }
-}
-
-/// The directory of the topic that the partition in `dir` belongs to, or else `dir`.
-fn topic_dir(dir: &Path) -> PathBuf {
-    let spellings = [Ok(dir.to_owned()), std::path::absolute(dir), dir.canonicalize()];
-    let topic = spellings.into_iter().flatten().find_map(|dir| {
-        let topic = dir.parent().filter(|it| it.ends_with(PARTITIONS_DIR))?.parent()?;
-        (!topic.as_os_str().is_empty()).then(|| topic.to_owned())
-    });
-    topic.unwrap_or_else(|| dir.to_owned())
 }
 
 fn canonical_path(path: &Path) -> PathBuf {

@@ -5,7 +5,6 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use corelog_format::ConsumerKind;
-use corelog_format::names::PARTITIONS_DIR;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -16,7 +15,7 @@ use crate::output::json::{DynWriter, ListWriter};
 use crate::output::line_wrap::WrappedLine;
 use crate::output::style::{Colour, Style};
 use crate::output::topic_names::TopicNames;
-use crate::source::discover::Partition;
+use crate::source::discover::{Partition, topic_dir};
 
 /// A consumer or group, and the directory of the partition or topic that it reads.
 #[derive(Serialize, JsonSchema)]
@@ -89,18 +88,6 @@ pub(crate) struct TopicLag<'a> {
     reader: ConsumerInfo<'a>,
     lag: u64,
     partitions: Vec<ConsumerPosition>,
-}
-
-/// Returns the directory of a partition's topic. If the path as given does not show it, tries the
-/// absolute and then the canonical path.
-fn topic_dir(partition: &Path) -> Option<PathBuf> {
-    let topic_above = |dir: &Path| {
-        let topic = dir.parent().filter(|it| it.ends_with(PARTITIONS_DIR))?.parent()?;
-        Some(if topic == Path::new("") { Path::new(".") } else { topic }.to_owned())
-    };
-    topic_above(partition)
-        .or_else(|| topic_above(&std::path::absolute(partition).ok()?))
-        .or_else(|| topic_above(&partition.canonicalize().ok()?))
 }
 
 /// Returns the total lag of each consumer or group in each topic. A directory outside any topic is

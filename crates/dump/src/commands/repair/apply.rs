@@ -9,14 +9,14 @@ use std::path::{Path, PathBuf};
 
 use corelog_format::names;
 use corelog_format::{
-    FileKind, Manifest, PartitionManifest, SLOT_LEN, gap_file_name, index_file_name,
-    segment_file_name,
+    FileKind, Manifest, PartitionManifest, gap_file_name, index_file_name, segment_file_name,
 };
 
 use super::files::PartitionDir;
 use super::plan::{ContiguousBatchRun, FileReplacement, RepairPlan};
 use crate::failure::Failure;
 use crate::scan::index_build;
+use crate::scan::metadata_files::split_slots;
 use crate::scan::walk::{Flow, SegmentExpectations, Verdict, walk};
 use crate::source::discover::Partition;
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
@@ -109,7 +109,7 @@ fn verify_salvaged_segment(
 ) -> Result<(), Failure> {
     let mut source =
         Source::open_for_full_scan(copy, SymlinkPolicy::Refuse, AccessOptions::default())?;
-    let expectations = expectations_for_repaired_segment(partition, run.offsets.start);
+    let expectations = SegmentExpectations::new(partition.id, Some(run.offsets.start));
     let mut batches = 0;
     let walked = walk(&mut source, expectations, &mut |_| {
         batches += 1;
@@ -122,19 +122,6 @@ fn verify_salvaged_segment(
     Err(Failure::unusable_path(copy, why))
 }
 
-fn expectations_for_repaired_segment(
-    partition: &Partition,
-    first_offset: u64,
-) -> SegmentExpectations {
-    SegmentExpectations {
-        partition_id: partition.id,
-        first_offset: Some(first_offset),
-        durable_len: 0,
-        monotonic_time_from_position: u64::MAX,
-        is_export_file: false,
-    }
-}
-
 /// Rebuilds the index of the segment with base offset `log`. Returns the old index's path in
 /// quarantine, if there was one.
 pub(crate) fn rebuild_index(
@@ -144,10 +131,10 @@ pub(crate) fn rebuild_index(
 ) -> Result<Option<PathBuf>, Failure> {
     let path = dir.path(&segment_file_name(log));
     let index =
-        index_build::build_for_log(&path, expectations_for_repaired_segment(partition, log))?;
+        index_build::build_for_log(&path, SegmentExpectations::new(partition.id, Some(log)))?;
     let name = index_file_name(log);
     debug_assert!(matches!(corelog_format::parse_file_name(&name), Some((_, FileKind::Index))));
-    let written = dir.write_temp(&name, &index.encode())?;
+    let written = dir.write_temp(&name, &index)?;
     let quarantined = dir.save_in_quarantine(&name)?;
     dir.rename_into_place(&written, &name)?;
     Ok(quarantined)
@@ -159,18 +146,13 @@ pub(crate) fn rebuild_index(
 fn write_manifest(dir: &PartitionDir, local: &Manifest) -> Result<(), Failure> {
     let path = dir.path(names::MANIFEST_FILE);
     let bytes = std::fs::read(&path).map_err(Failure::io(&path, "read"))?;
-    let (a, b) = bytes.split_at(bytes.len().min(SLOT_LEN));
-    let (mut manifest, slot) = match PartitionManifest::pick(a, &b[..b.len().min(SLOT_LEN)]) {
-        Ok(Some((stored, slot))) => (stored, slot.other()),
-        // The stored manifest holds the log start of a tiered partition. Guessing that value could
-        // drop evicted segments, so fail instead.
-        _ => {
-            return Err(Failure::unusable_path(
-                &path,
-                "it became unreadable; run the repair again",
-            ));
-        }
+    let [a, b] = split_slots(&bytes);
+    // The stored manifest holds the log start of a tiered partition. Guessing that value could drop
+    // evicted segments, so fail instead.
+    let Ok(Some((mut manifest, newer))) = PartitionManifest::pick(a, b) else {
+        return Err(Failure::unusable_path(&path, "it became unreadable; run the repair again"));
     };
+    let slot = newer.other();
     // The visible start stays, even above the end: a missing journal may hold the messages between.
     manifest.tiered.local = *local;
     dir.overwrite(names::MANIFEST_FILE, slot.position(), &manifest.encode())?;

@@ -61,8 +61,8 @@ pub(crate) fn run(session: &mut Session, command: &IndexCommand) -> Result<(), F
     session.suppress_duplicate_diagnostics();
     let watcher = &mut PartitionWatcher::new(partitions);
     for partition in partitions {
-        let locks = if rebuild { take_or_check_locks(partition, apply)? } else { Ok(None) };
-        if let Err(path) = &locks {
+        let locks = rebuild.then(|| take_or_check_locks(partition, apply)).transpose()?;
+        if let Some(Err(path)) = &locks {
             report_refusal_for_locked_file(session, path)?;
             continue;
         }
@@ -84,8 +84,7 @@ pub(crate) fn run(session: &mut Session, command: &IndexCommand) -> Result<(), F
             if is_due && report.offset_in_name.is_none() {
                 session.print_diagnostic(match partition.has_export() {
                     true => format!("{}: an export has no index", EscapedPath(&report.path)),
-                    false => refusal_for_name_without_offset(&report.path, report.first_offset)
-                        .to_string(),
+                    false => refusal_for_name_without_offset(&report.path, report.first_offset),
                 })?;
             }
             let path = index_path_of(&report.path);

@@ -3,7 +3,7 @@
 
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::durable_mark::DurableState;
-use crate::scan::journal::directory::Journals;
+use crate::scan::journal::directory::{Journals, LOST_RECORDS_ADVICE};
 use crate::session::Session;
 use crate::source::discover::Partition;
 
@@ -31,8 +31,7 @@ pub(super) fn reason_to_refuse_repair(
     };
     let mut refusal = format!("{dir}: {why}; open and close the engine once, then try again");
     if journals.all.iter().any(|journal| journal.has_lost_synced_records()) {
-        refusal +=
-            &format!(" (a journal is damaged: first {})", Journals::advice_for_lost_records());
+        refusal += &format!(" (a journal is damaged: first {LOST_RECORDS_ADVICE})");
     }
     Ok(Some(refusal))
 }

@@ -28,15 +28,6 @@ impl Drop for HeldFileLocks {
     }
 }
 
-/// The result of an attempt to take the locks.
-#[derive(Debug)]
-pub(crate) enum LockResult {
-    /// All locks were taken, and are held until the value is dropped.
-    Acquired(HeldFileLocks),
-    /// Another process has locked this file.
-    HeldByOther(PathBuf),
-}
-
 /// Returns the files that an engine locks while it uses the partition: the data directory's `LOCK`
 /// file and the segments.
 fn paths_to_lock(partition: &Partition) -> Vec<PathBuf> {
@@ -54,9 +45,17 @@ pub(crate) fn find_locked_file(partition: &Partition) -> Option<PathBuf> {
         .find(|path| flock::flock_status_at(path) != FlockStatus::Unlocked)
 }
 
-/// Takes the locks. Missing files are skipped; an engine that starts later finds the segments locked.
-pub(crate) fn acquire(partition: &Partition) -> Result<LockResult, Failure> {
+/// Takes the locks if `apply` is set, and otherwise only checks them. The inner error is the path
+/// of a file that another process has locked. Missing files are skipped; an engine that starts later
+/// finds the segments locked.
+pub(crate) fn take_or_check_locks(
+    partition: &Partition,
+    apply: bool,
+) -> Result<Result<HeldFileLocks, PathBuf>, Failure> {
     let mut locks = HeldFileLocks { files: Vec::new() };
+    if !apply {
+        return Ok(find_locked_file(partition).map_or(Ok(locks), Err));
+    }
     for path in paths_to_lock(partition) {
         let file = match open_nofollow(&path) {
             Ok(file) => file,
@@ -65,11 +64,11 @@ pub(crate) fn acquire(partition: &Partition) -> Result<LockResult, Failure> {
         };
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => locks.files.push(file),
-            Err(rustix::io::Errno::WOULDBLOCK) => return Ok(LockResult::HeldByOther(path)),
+            Err(rustix::io::Errno::WOULDBLOCK) => return Ok(Err(path)),
             Err(errno) => return Err(Failure::io(&path, "lock")(errno.into())),
         }
     }
-    Ok(LockResult::Acquired(locks))
+    Ok(Ok(locks))
 }
 
 fn open_nofollow(path: &Path) -> std::io::Result<File> {

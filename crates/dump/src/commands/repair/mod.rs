@@ -40,7 +40,7 @@ use crate::scan::tiered::TieringState;
 use crate::session::Session;
 use crate::source::AccessOptions;
 use crate::source::discover::{self, AcceptedInputs, Partition};
-use lock::LockResult;
+use lock::take_or_check_locks;
 use report::PartitionRepairReport;
 
 /// The options of a repair.
@@ -173,21 +173,6 @@ fn repair_partition(
         plan,
         quarantined,
     })))
-}
-
-/// Takes the locks if `apply` is set, and otherwise only checks them. The inner error is the path
-/// of a file that another process has locked.
-fn take_or_check_locks(
-    partition: &Partition,
-    apply: bool,
-) -> Result<Result<Option<lock::HeldFileLocks>, PathBuf>, Failure> {
-    if !apply {
-        return Ok(lock::find_locked_file(partition).map_or(Ok(None), Err));
-    }
-    Ok(match lock::acquire(partition)? {
-        LockResult::Acquired(locks) => Ok(Some(locks)),
-        LockResult::HeldByOther(path) => Err(path),
-    })
 }
 
 /// The result of a repair, or of planning one.

@@ -35,7 +35,7 @@ pub(crate) struct ContiguousBatchRun {
 }
 
 /// The result of scanning one segment file.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct SegmentScan {
     verdict: Verdict,
     batch_runs: Vec<ContiguousBatchRun>,
@@ -331,13 +331,9 @@ impl SegmentScan {
             }
             _ if is_full => self.is_too_fragmented = true,
             _ => {
-                let range = at..end;
-                self.batch_runs.push(ContiguousBatchRun {
-                    byte_range: range,
-                    offsets,
-                    batches: 1,
-                    last_timestamp,
-                });
+                let run =
+                    ContiguousBatchRun { byte_range: at..end, offsets, batches: 1, last_timestamp };
+                self.batch_runs.push(run);
             }
         }
         let is_first = self.batch_runs.len() == 1 && self.batch_runs[0].byte_range.start == 0;
@@ -358,18 +354,7 @@ fn scan_segment(
 ) -> Result<SegmentScan, Failure> {
     let mut index = IndexChecker::open(segment, durable, access);
     let mut source = Source::open_for_full_scan(&segment.path, segment.symlink_policy, access)?;
-    let mut scan = SegmentScan {
-        verdict: Verdict::Clean,
-        batch_runs: Vec::new(),
-        is_too_fragmented: false,
-        file_len: source.len(),
-        index: IndexStatus::default(),
-        last_time_regression_end_offset: None,
-        has_batch_ending_at_durable_mark: false,
-        first_damage: None,
-        has_unreadable_bytes: false,
-        mismatched_partition_id: None,
-    };
+    let mut scan = SegmentScan { file_len: source.len(), ..SegmentScan::default() };
     let mark = durable.mark().filter(|mark| Some(mark.segment) == segment.offset_in_name);
     let expectations = SegmentExpectations {
         durable_len: 0,
@@ -514,20 +499,10 @@ mod tests {
 
     #[test]
     fn the_summary_of_a_file_left_unrepaired_spans_all_batches_and_has_the_latest_timestamp() {
-        let runs = [
-            ContiguousBatchRun {
-                byte_range: 0..400,
-                offsets: 0..2,
-                batches: 1,
-                last_timestamp: 10,
-            },
-            ContiguousBatchRun {
-                byte_range: 800..1200,
-                offsets: 4..6,
-                batches: 1,
-                last_timestamp: 30,
-            },
-        ];
+        let runs =
+            [(0..400, 0..2, 10), (800..1200, 4..6, 30)].map(|(byte_range, offsets, time)| {
+                ContiguousBatchRun { byte_range, offsets, batches: 1, last_timestamp: time }
+            });
         let segment = SegmentAfterRepair::from_unchanged_file(0, &runs);
         assert_eq!((segment.offsets, segment.len_bytes, segment.last_timestamp), (0..6, 1200, 30));
     }

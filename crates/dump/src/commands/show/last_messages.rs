@@ -134,19 +134,11 @@ impl<'a> NewestBatches<'a> {
             self.pop(&mut bytes).map_err(failed)?;
             let batch = UnverifiedBatch::split_first(&bytes).and_then(|(it, _)| it.verify_stored());
             let batch = batch.map_err(|why| failed(io::Error::other(why)))?;
-            let BatchSourceFile { ref path, journal_record_incarnation: journal, names } =
+            let BatchSourceFile { ref path, journal_record_incarnation, names } =
                 self.source_files[origin as usize];
-            flow = on(
-                session,
-                BatchLocation {
-                    path,
-                    position,
-                    journal_record_incarnation: journal,
-                    names,
-                    start_offset,
-                },
-                batch,
-            )?;
+            let at =
+                BatchLocation { path, position, journal_record_incarnation, names, start_offset };
+            flow = on(session, at, batch)?;
         }
         Ok(())
     }

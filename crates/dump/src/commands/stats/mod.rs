@@ -192,6 +192,13 @@ fn extend_range(range: &mut Option<(u64, u64)>, value: u64) {
 }
 
 impl Unit {
+    /// Describes the mean, the percentiles and the range of a histogram in this unit.
+    fn summarize(self, histogram: &Histogram) -> String {
+        let [p50, p90, p99] = [50, 90, 99].map(|it| self.format_value(histogram.percentile(it)));
+        let [mean, min, max] =
+            [histogram.mean(), histogram.min, histogram.max].map(|it| self.format_value(it));
+        format!("mean {mean}, p50 {p50}, p90 {p90}, p99 {p99}, {min} to {max}")
+    }
     /// Formats a value in this unit for display.
     fn format_value(self, value: u64) -> String {
         match self {

@@ -55,15 +55,7 @@ pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
     let mut top = 60;
     for (key, name, unit, histogram) in panels {
         let format_value = |value| unit.format_value(value);
-        let title = format!(
-            "{name}: mean {}, p50 {}, p90 {}, p99 {}, {} to {}",
-            format_value(histogram.mean()),
-            format_value(histogram.percentile(50)),
-            format_value(histogram.percentile(90)),
-            format_value(histogram.percentile(99)),
-            format_value(histogram.min),
-            format_value(histogram.max)
-        );
+        let title = format!("{name}: {}", unit.summarize(histogram));
         let rows = histogram.counts_by_power_of_two_range();
         let bars = rows.iter().map(|&(from, to, count)| {
             (count, format!("{} to {}: {count}", format_value(from), format_value(to)))

@@ -19,23 +19,12 @@ pub(super) fn write(stats: &Stats, out: DynWriter<'_>, style: Style) -> io::Resu
         if histogram.count == 0 {
             continue;
         }
-        let text = |value| unit.format_value(value);
-        writeln!(
-            out,
-            "\n{}  mean {}, p50 {}, p90 {}, p99 {}, {} to {}",
-            style.paint(Colour::Title, title),
-            text(histogram.mean()),
-            text(histogram.percentile(50)),
-            text(histogram.percentile(90)),
-            text(histogram.percentile(99)),
-            text(histogram.min),
-            text(histogram.max),
-        )?;
+        writeln!(out, "\n{}  {}", style.paint(Colour::Title, title), unit.summarize(histogram))?;
         let rows = histogram.counts_by_power_of_two_range();
         let max = rows.iter().map(|row| row.2).max().unwrap_or(1);
         for (from, _, count) in rows {
             let bar = style.paint(Colour::Size, bar(count, max));
-            writeln!(out, "  {:>12} {bar} {count}", text(from))?;
+            writeln!(out, "  {:>12} {bar} {count}", unit.format_value(from))?;
         }
     }
     write_throughput(stats, out, style)

@@ -162,7 +162,7 @@ fn is_before_log_start(dir: &Path, offset: u64) -> bool {
 
 /// The first local offset according to the manifest as it is now, or 0 if that is unknown.
 pub(super) fn current_first_offset(dir: &Path) -> u64 {
-    DurableState::read(dir).ok().and_then(|(now, _)| now.first_local_offset()).unwrap_or(0)
+    DurableState::read_or_unknown(dir).first_local_offset().unwrap_or(0)
 }
 
 /// Creates the report for a segment that the manifest refers to but that does not exist.

@@ -11,9 +11,7 @@ use crate::failure::Failure;
 use crate::output::finding::{BatchPosition, Finding};
 use crate::scan::durable_mark::{DurableState, segment_expectations};
 use crate::scan::index_check::{IndexChecker, IndexState};
-use crate::scan::walk::{
-    Flow, SegmentExpectations, Verdict, VerificationLevel, WalkEvent, walk_with_verification_level,
-};
+use crate::scan::walk::{Flow, SegmentExpectations, Verdict, VerificationLevel, WalkEvent, walk};
 use crate::source::discover::{Partition, Segment};
 use crate::source::{AccessOptions, Source, export};
 
@@ -31,16 +29,11 @@ pub(crate) fn segment_report(
     // Open the index before the log, so that it does not appear to be ahead of a growing log.
     let mut index = Some(IndexChecker::open(segment, durable, access));
     let mut source = segment.open_for_full_scan(access)?;
-    let expectations = segment_expectations(partition, segment, durable);
+    let expectations =
+        SegmentExpectations { level, ..segment_expectations(partition, segment, durable) };
     source.retry_if_truncated(|source| {
         let reopen_index = || IndexChecker::open(segment, durable, access);
-        build_report(
-            source,
-            segment,
-            index.take().unwrap_or_else(reopen_index),
-            expectations,
-            level,
-        )
+        build_report(source, segment, index.take().unwrap_or_else(reopen_index), expectations)
     })
 }
 
@@ -49,11 +42,10 @@ fn build_report(
     segment: &Segment,
     mut index: IndexChecker<'_>,
     expectations: SegmentExpectations,
-    level: VerificationLevel,
 ) -> Result<SegmentReport, Failure> {
     let mut report = SegmentReport::new(&segment.path, segment.offset_in_name);
-    report.level = level;
-    let walked = walk_with_verification_level(source, expectations, level, &mut |event| {
+    report.level = expectations.level;
+    let walked = walk(source, expectations, &mut |event| {
         match event {
             WalkEvent::Batch { position: at, batch, findings } => {
                 index.check_batch(at, batch.header());
@@ -184,8 +176,7 @@ impl SegmentReport {
     /// Marks the file as corrupt if the device failed to read parts of it. These may hold whole
     /// batches, so they are not a torn tail.
     fn record_unreadable_bytes(&mut self, source: &Source) {
-        self.unreadable_bytes =
-            source.unreadable_ranges().iter().map(|lost| lost.end - lost.start).sum();
+        self.unreadable_bytes = source.unreadable_bytes();
         if self.unreadable_bytes > 0 {
             self.verdict = Verdict::Corrupt;
         }

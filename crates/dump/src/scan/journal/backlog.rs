@@ -15,6 +15,7 @@ use serde::Serialize;
 use super::directory::Journals;
 use super::file::Journal;
 use super::reassigned_offsets::first_reassigned_offset;
+use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::{EscapedPath, Failure, is_missing};
 use crate::scan::durable_mark::{self, DurableState};
 use crate::scan::select::Selection;
@@ -240,7 +241,7 @@ impl Display for RecordSummary {
 }
 
 /// The batches of one partition that are only in the journal.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Backlog {
     /// The intact records, in order of offset.
     pub(crate) records: Vec<(Rc<Journal>, JournalRecord)>,
@@ -261,8 +262,7 @@ impl Backlog {
         if !journals.has_records() {
             return Ok(backlog);
         }
-        let durable =
-            DurableState::read(&partition.dir).map_or(DurableState::unknown(), |read| read.0);
+        let durable = DurableState::read_or_unknown(&partition.dir);
         let Some(incarnation) = durable.manifest().map(|manifest| manifest.incarnation) else {
             if !partition.segments.is_empty() {
                 session.print_diagnostic(format_args!(
@@ -306,12 +306,11 @@ impl Backlog {
         for lost in &backlog.lost_offsets {
             if lost.start < offsets.end && offsets.start < lost.end {
                 session.record_damage();
-                let dir = EscapedPath(&partition.dir);
-                let first = lost.start;
-                let last = lost.end - 1;
                 session.print_diagnostic(format_args!(
-                    "{dir}: offsets {first} to {last} are readable neither in the journal nor in a \
-                     segment; run corelog-dump journal for details"
+                    "{}: {} are readable neither in the journal nor in a segment; run \
+                     corelog-dump journal for details",
+                    EscapedPath(&partition.dir),
+                    OffsetRange::from(lost)
                 ))?;
             }
         }

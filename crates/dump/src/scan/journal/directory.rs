@@ -15,8 +15,12 @@ use crate::session::Session;
 use crate::source::discover::{self, Partition, Segment};
 use crate::source::{SymlinkPolicy, kind};
 
+/// The advice to print for records that cannot be identified.
+pub(crate) const LOST_RECORDS_ADVICE: &str =
+    "restore the file, or accept the loss with `corelog-broker losses`";
+
 /// The journals in one directory.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Journals {
     pub(crate) dir: PathBuf,
     /// Sorted by shard.
@@ -35,11 +39,8 @@ impl Journals {
         session: &mut Session,
         partition: &Partition,
     ) -> Result<Rc<Journals>, Failure> {
-        match partition
-            .has_all_segments
-            .then(|| metadata_files::data_dir_of_partition(&partition.dir))
-            .flatten()
-        {
+        let data_dir = || metadata_files::data_dir_of_partition(&partition.dir);
+        match partition.has_all_segments.then(data_dir).flatten() {
             Some(root) => Journals::in_dir(session, &root.join(JOURNAL_DIR)),
             None => Ok(Rc::default()),
         }
@@ -152,11 +153,6 @@ impl Journals {
             report_lost_records(session, &journal.file.path)?;
         }
         Ok(())
-    }
-
-    /// Returns the advice to print for records that cannot be identified.
-    pub(crate) fn advice_for_lost_records() -> String {
-        "restore the file, or accept the loss with `corelog-broker losses`".to_owned()
     }
 }
 

@@ -18,13 +18,13 @@ use corelog_io::BLOCK;
 use memmap2::{MmapMut, MmapOptions};
 
 use crate::failure::Failure;
+use crate::scan::metadata_files::split_slots;
 use crate::scan::walk::Verdict;
 use crate::source::discover::Segment;
 use crate::source::mmap::AccessPattern;
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 /// A journal file and the result of scanning it.
-#[derive(Debug)]
 pub(crate) struct Journal {
     pub(crate) file: Segment,
     pub(crate) file_bytes: u64,
@@ -94,17 +94,15 @@ impl Journal {
     }
 
     fn new(file: Segment, head: FileHeaderState) -> Journal {
-        let ring = RingContents::default();
-        let reader = RefCell::default();
         Journal {
             file,
             file_bytes: 0,
             is_in_use: false,
             file_header: head,
             has_damaged_header_slot: false,
-            ring,
+            ring: RingContents::default(),
             unreadable_bytes: 0,
-            reader,
+            reader: RefCell::default(),
         }
     }
 
@@ -133,7 +131,7 @@ impl Journal {
             journal.has_damaged_header_slot =
                 !journal.is_in_use && has_damaged_header_slot(source)?;
         }
-        journal.unreadable_bytes = source.unreadable_ranges().iter().map(|r| r.end - r.start).sum();
+        journal.unreadable_bytes = source.unreadable_bytes();
         Ok(journal)
     }
 
@@ -257,10 +255,8 @@ pub(super) fn read_file_header(
     source: &mut Source,
 ) -> Result<FileHeaderState, Failure> {
     loop {
-        let slots = source.read_window(0, JOURNAL_RING_AT)?;
-        let (a, b) = slots.split_at(slots.len().min(SLOT_LEN));
-        let picked = JournalHead::pick(a, &b[..b.len().min(SLOT_LEN)]);
-        let why = match picked {
+        let [a, b] = split_slots(source.read_window(0, JOURNAL_RING_AT)?);
+        let why = match JournalHead::pick(a, b) {
             Ok(Some((head, _))) if head.is_plausible() => return Ok(FileHeaderState::Valid(head)),
             Ok(Some(_)) => "the head holds values that no engine writes".to_owned(),
             Ok(None) if source.is_zero_to_end(0)? => return Ok(FileHeaderState::Blank),

@@ -61,16 +61,14 @@ impl JournalFollower {
         // crash. If no engine is running, get the real position by scanning the journal.
         let synced =
             if source.is_in_use() { 0 } else { Journal::read(&file, access)?.ring.synced_position };
-        let has_lost_head = false;
-        let was_loss_reported = false;
         Ok(JournalFollower {
             file,
             source,
             next_group_position: 0,
             oldest_group_position: 0,
             synced_position: synced,
-            is_file_header_unusable: has_lost_head,
-            was_loss_reported,
+            is_file_header_unusable: false,
+            was_loss_reported: false,
         })
     }
 

@@ -75,20 +75,12 @@ impl<'a> BacklogMerge<'a> {
                 if self.visit_drained_batches(session, on)? == Flow::Stop {
                     return Ok(Flow::Stop);
                 }
-                let path = &journal.file.path;
-                let journal = Some(record.incarnation);
+                let at = BatchLocation {
+                    journal_record_incarnation: Some(record.incarnation),
+                    ..BatchLocation::in_segment(&journal.file, position)
+                };
                 match selection.may_match_batch(batch.header()) {
-                    true => on(
-                        session,
-                        BatchLocation {
-                            path,
-                            position,
-                            journal_record_incarnation: journal,
-                            names: None,
-                            start_offset: 0,
-                        },
-                        batch,
-                    ),
+                    true => on(session, at, batch),
                     false => Ok(Flow::Continue),
                 }
             })?;
