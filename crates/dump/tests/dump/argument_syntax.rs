@@ -1,21 +1,33 @@
 //! Tests the accepted notations for times, numbers, ids and hex, and that JSON output is safe to
 //! print.
 
+use std::path::Path;
+
 use corelog_format::{BatchBuilder, Message};
 use serde_json::Value;
 
-use crate::schema::assert_matches_schema;
+use crate::schema::run_json;
 use crate::support::{
-    RunOutput, ScratchDir, Segment, batch, dump, iggy_fixture_partition, with_path,
+    RunOutput, ScratchDir, Segment, batch, command_on, dump, iggy_fixture_partition, run,
 };
 
-fn run_show_on_iggy_fixture(flags: &[&str]) -> RunOutput {
-    dump(with_path(&[&["show"], flags].concat(), &iggy_fixture_partition()))
+fn show(flags: &str, code: i32) -> RunOutput {
+    run(&format!("show {flags}"), &iggy_fixture_partition(), code)
+}
+
+/// Runs `words` with one more argument, which may contain spaces.
+fn run_with_value(words: &str, value: &str, path: &Path, code: i32) -> RunOutput {
+    RunOutput::from(command_on(words, Path::new(value)).arg(path).output().unwrap())
+        .expect_exit(code)
+}
+
+fn show_time(time: &str, code: i32) -> RunOutput {
+    run_with_value("show --time", time, &iggy_fixture_partition(), code)
 }
 
 #[test]
 fn every_time_notation_selects_the_same_batches() {
-    let expected = run_show_on_iggy_fixture(&["--time", "1795983746000000.."]).expect_exit(0).out;
+    let expected = show_time("1795983746000000..", 0).out;
     assert!((1..20).contains(&expected.lines().count()));
     for time in [
         "1795983746s..",
@@ -28,14 +40,11 @@ fn every_time_notation_selects_the_same_batches() {
         "2026-11-29T20:22:26 UTC .. 2026-11-30",
         "2026-11-29 21:22:26 +0100..2026-11-29 20:23",
     ] {
-        let output = run_show_on_iggy_fixture(&["--time", time]).expect_exit(0);
+        let output = show_time(time, 0);
         assert_eq!((&*output.out, &*output.err), (&*expected, ""), "{time}");
     }
     for (day, batches) in [("2026-11-28", 0), ("2026-11-29", 20), ("2026-11-30", 0)] {
-        assert_eq!(
-            run_show_on_iggy_fixture(&["--time", day]).expect_exit(0).out.lines().count(),
-            batches
-        );
+        assert_eq!(show_time(day, 0).out.lines().count(), batches);
     }
 }
 
@@ -46,7 +55,7 @@ fn relative_times_may_have_several_units() {
     let aged = |offset, minutes: u64| batch(0, offset, now - minutes * 60_000_000, &[vec![1]]);
     let log = scratch.write_file("a.log", &[aged(0, 100), aged(1, 80), aged(2, 10)].concat());
     for time in ["-1h30m..", "-1h 30min..", "-1.5H..", "now-90m..now", "90 minutes ago.."] {
-        let output = dump(with_path(&["show", "--time", time], &log)).expect_exit(0);
+        let output = run_with_value("show --time", time, &log, 0);
         assert_eq!(output.out.lines().count(), 2, "{time}");
     }
 }
@@ -68,16 +77,16 @@ fn a_suspicious_or_invalid_time_is_reported_with_its_cause() {
         ("-5M..", 2, "ambiguous"),
         ("-5..", 2, "unit"),
     ] {
-        let output = run_show_on_iggy_fixture(&["--time", time]).expect_exit(code);
+        let output = show_time(time, code);
         assert!(output.err.contains(cause), "{time}: {output:?}");
     }
 }
 
 #[test]
 fn an_empty_offset_range_causes_a_warning() {
-    let output = run_show_on_iggy_fixture(&["--messages", "--offset", "7..7"]).expect_exit(0);
+    let output = show("--messages --offset 7..7", 0);
     assert!(output.out.is_empty() && output.err.contains("write --offset 7 "), "{output:?}");
-    let output = run_show_on_iggy_fixture(&["--messages", "--offset", "7"]).expect_exit(0);
+    let output = show("--messages --offset 7", 0);
     assert_eq!((output.out.lines().count(), &*output.err), (1, ""));
 }
 
@@ -90,29 +99,25 @@ fn a_message_id_argument_may_be_a_uuid_in_either_byte_order() {
     }
     let scratch = ScratchDir::new();
     let log = scratch.write_file("a.log", &builder.finish().unwrap());
-    let run = |id| dump(with_path(&["show", "--messages", "--id", id], &log));
+    let show_id = |id, code| run(&format!("show --messages --id {id}"), &log, code);
     for (id, messages) in [
         ("01923e4f-89ab-7cde-8f01-23456789abcd", 2),
         ("{01923E4F-89AB-7CDE-8F01-23456789ABCD}", 2),
         ("01923e4f89ab7cde8f0123456789abcd", 2),
         ("0x01923e4f89ab7cde8f0123456789abcd", 1),
     ] {
-        assert_eq!(run(id).expect_exit(0).out.lines().count(), messages, "{id}");
+        assert_eq!(show_id(id, 0).out.lines().count(), messages, "{id}");
     }
-    assert!(run("01923e4f-89ab-7cde-8f01-23456789abc").expect_exit(2).err.contains("UUID"));
+    assert!(show_id("01923e4f-89ab-7cde-8f01-23456789abc", 2).err.contains("UUID"));
 }
 
 #[test]
 fn number_and_hex_arguments_accept_prefixes_and_separators() {
-    let hex =
-        |at| dump(with_path(&["hex", "--at", at], &iggy_fixture_partition())).expect_exit(0).out;
+    let hex = |at| run(&format!("hex --at {at}"), &iggy_fixture_partition(), 0).out;
     for at in ["0x1AA", "@426"] {
         assert_eq!(hex(at), hex("426"));
     }
-    assert_eq!(
-        run_show_on_iggy_fixture(&["--offset", "0x10..1_000"]).expect_exit(0).out,
-        run_show_on_iggy_fixture(&["--offset", "16..1000"]).out
-    );
+    assert_eq!(show("--offset 0x10..1_000", 0).out, show("--offset 16..1000", 0).out);
     let decode = |words: &[&str]| dump([&["decode", "identifier"], words].concat());
     let expected = decode(&["010407000000"]).expect_exit(0).out;
     for words in [
@@ -129,29 +134,21 @@ fn number_and_hex_arguments_accept_prefixes_and_separators() {
 
 #[test]
 fn show_json_contains_the_ndjson_rows_in_one_document() {
+    let real = &iggy_fixture_partition();
     for (flags, name) in [
-        (&["--skip", "1"][..], "batches"),
-        (&["--limit", "0"], "batches"),
-        (&["--messages", "--payload", "hex", "--limit", "5"], "messages"),
+        ("--skip 1", "batches"),
+        ("--limit 0", "batches"),
+        ("--messages --payload hex --limit 5", "messages"),
     ] {
-        let document =
-            run_show_on_iggy_fixture(&[flags, &["--json"]].concat()).expect_exit(0).json();
-        assert_matches_schema(&document, "show");
-        assert_eq!(
-            document[name],
-            Value::from(run_show_on_iggy_fixture(&[flags, &["--ndjson"]].concat()).json_lines())
-        );
+        let rows = show(&format!("{flags} --ndjson"), 0).json_lines();
+        assert_eq!(run_json(&format!("show {flags}"), real, 0)[name], Value::from(rows));
     }
-    let args = ["follow", "--json", "--from", "0x0", "--limit", "2"];
-    assert_eq!(
-        dump(with_path(&args, &iggy_fixture_partition())).expect_exit(0).json_lines().len(),
-        2
-    );
+    assert_eq!(run("follow --json --from 0x0 --limit 2", real, 0).json_lines().len(), 2);
 }
 
 #[test]
 fn a_mistyped_flag_or_command_gets_a_suggestion() {
-    assert!(run_show_on_iggy_fixture(&["--mesages"]).expect_exit(2).err.contains("'--messages'"));
+    assert!(show("--mesages", 2).err.contains("'--messages'"));
     assert!(dump(["verfy", "x"]).expect_exit(2).err.contains("'verify'"));
 }
 
@@ -162,11 +159,11 @@ fn json_escapes_every_control_character() {
     segment.push_batch(0, &[text.into()]);
     let scratch = ScratchDir::new();
     let log = segment.write(&scratch, "p\u{9d}");
-    let run = |args: &[&str]| {
-        let output = dump(with_path(args, &log)).expect_exit(0);
+    let json = |words| {
+        let output = run(words, &log, 0);
         assert!(!output.out.contains(|c: char| c.is_control() && c != '\n'), "{output:?}");
         output.json()
     };
-    assert_eq!(run(&["show", "--messages", "--ndjson", "--payload", "text"])["payload"], text);
-    assert_eq!(run(&["verify", "--json"])["files"][0]["path"], log.to_str().unwrap());
+    assert_eq!(json("show --messages --ndjson --payload text")["payload"], text);
+    assert_eq!(json("verify --json")["files"][0]["path"], log.to_str().unwrap());
 }

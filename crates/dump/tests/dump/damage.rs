@@ -9,7 +9,9 @@ use corelog_format::segment_file_name;
 use corelog_testkit::sampled_or_all_cases;
 use serde_json::{Value, json};
 
-use crate::support::{ScratchDir, Segment, batch, dump, iggy_fixture_log, verify_single_segment};
+use crate::support::{
+    ScratchDir, Segment, batch, iggy_fixture_log, run, try_run, verify_single_segment,
+};
 
 /// Verifies bytes as a segment that begins with offset 0.
 fn verify_bytes(bytes: &[u8]) -> Value {
@@ -19,7 +21,7 @@ fn verify_bytes(bytes: &[u8]) -> Value {
 fn verify_bytes_with_first_offset(first_offset: u64, bytes: &[u8]) -> Value {
     let scratch = ScratchDir::new();
     let path = scratch.write_file(&segment_file_name(first_offset), bytes);
-    let json = dump(["verify", "--json", path.to_str().expect("UTF-8")]);
+    let json = try_run("verify --json", &path);
     let clean = json.json()["files"][0]["verdict"] == "clean";
     verify_single_segment(&path, if clean { 0 } else { 1 })
 }
@@ -127,7 +129,7 @@ fn a_sparse_tebibyte_is_verified_without_reading_the_hole() {
         .expect("written");
     let report = verify_single_segment(&path, 1);
     assert_verdict(&report, "torn_tail", 2, Some(segment.bytes.len()));
-    let output = dump(["ls", path.to_str().expect("UTF-8")]).expect_exit(1);
+    let output = run("ls", &path, 1);
     assert!(output.out.contains(&format!("broken@{}", segment.bytes.len())), "{output:?}");
 }
 
@@ -178,7 +180,7 @@ fn a_flip_in_any_header_byte_loses_only_that_batch() {
         let mut bad = segment.clone();
         bad.bytes[damaged + byte] ^= 1 << (byte % 8);
         let path = bad.write(&scratch, "p");
-        let output = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect_exit(1);
+        let output = run("verify --json", &path, 1);
         assert_verdict(&output.json()["files"][0], "corrupt", 3, Some(damaged));
     }
 }
@@ -202,7 +204,7 @@ fn losing_any_sectors_of_the_last_batch_is_a_torn_tail() {
         }
         torn.bytes.resize(torn.bytes.len() + 4096, 0);
         let path = torn.write(&scratch, "p");
-        let output = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect_exit(1);
+        let output = run("verify --json", &path, 1);
         assert_verdict(&output.json()["files"][0], "torn_tail", 1, Some(last.start));
     }
 }
@@ -362,7 +364,7 @@ fn a_torn_message_that_embeds_a_whole_batch_is_still_a_torn_tail() {
         let last = segment.batch_ranges[1].clone();
         let torn_at = |bytes: &[u8], what: &str| {
             let path = scratch.write_file(&segment_file_name(0), bytes);
-            let output = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect_exit(1);
+            let output = run("verify --json", &path, 1);
             eprintln!("{embedded} {what}");
             assert_verdict(&output.json()["files"][0], "torn_tail", 1, Some(last.start));
         };

@@ -10,9 +10,9 @@ use corelog_format::layout::{Field, batch_header, frame_header};
 use corelog_format::{Manifest, Mark, index_file_name, segment_file_name};
 use serde_json::Value;
 
-use crate::schema::assert_matches_schema;
+use crate::schema::{assert_matches_schema, run_json};
 use crate::snapshots::assert_matches_file;
-use crate::support::{ScratchDir, Segment, batch, dump};
+use crate::support::{ScratchDir, Segment, batch, run, try_run};
 
 const PARTITION_ID: u64 = 7;
 /// The path ends in the partition id, so `verify` checks the batches against it.
@@ -260,8 +260,7 @@ fn add_metadata_cases(cases: &mut DamageCases) {
         for name in ["00000000000000000006.log.gz", "00000000000000000006.log.tmp", "x.log"] {
             scratch.write_file(&format!("{PARTITION_DIR}/{name}"), b"none");
         }
-        fs::create_dir(scratch.path().join(PARTITION_DIR).join(segment_file_name(9)))
-            .expect("created");
+        fs::create_dir(scratch.join(PARTITION_DIR).join(segment_file_name(9))).expect("created");
     });
 }
 
@@ -282,8 +281,8 @@ fn all_cases() -> DamageCases {
 
 /// Runs `verify --json` and returns its document, with the temporary path replaced by ".".
 fn run_verify_json(scratch: &ScratchDir) -> Value {
-    let path = scratch.path().to_str().expect("UTF-8");
-    let output = dump(["verify", "--json", path]);
+    let path = scratch.to_str().expect("UTF-8");
+    let output = try_run("verify --json", scratch);
     let document = output.json();
     assert_matches_schema(&document, "verify");
     let is_clean = document["files"].as_array().expect("a list").iter();
@@ -327,20 +326,16 @@ fn repairs_keep_readable_batches_and_leave_no_fault_except_offset_gaps() {
     for (name, make) in all_cases().0 {
         let scratch = ScratchDir::new();
         make(&scratch);
-        let path = scratch.path().to_str().expect("UTF-8");
+        eprintln!("{name}");
         let before = run_verify_json(&scratch);
-        let plan = dump(["repair", "--json", path]);
+        let plan = try_run("repair --json", &scratch).json();
         assert_eq!(before, run_verify_json(&scratch), "{name}: a plan changed something");
-        let plan = plan.json();
         assert_matches_schema(&plan, "repair");
-        let done = dump(["repair", "--apply", "--json", path]);
-        assert_eq!(done.exit_code, Some(0), "{name}: {done:?}");
-        let done = done.json();
-        assert_matches_schema(&done, "repair");
+        let done = run_json("repair --apply", &scratch, 0);
         assert_eq!(done["partitions"][0]["actions"], plan["partitions"][0]["actions"], "{name}");
         let actions = plan["partitions"][0]["actions"].as_array().expect("a list").len();
         repaired += u32::from(actions > 0);
-        let again = dump(["repair", path]).expect_exit(0);
+        let again = run("repair", &scratch, 0);
         assert!(again.out.contains("nothing to repair"), "{name}: {again:?}");
         let after = run_verify_json(&scratch);
         // The number of readable batches may change where batches are duplicated, or where whole

@@ -3,28 +3,18 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use corelog::consumers::ConsumerKey;
-use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
+use corelog::{Ack, Engine, PartitionId, TopicConfig};
 use corelog_format::broker::{checkpoint_header, encode_users};
 
-use crate::schema::assert_matches_schema;
-use crate::support::{ScratchDir, dump, verify, with_path};
-
-const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
+use crate::engine::{append, append_to, open_engine, store_group_offset, with_topic};
+use crate::schema::run_json;
+use crate::support::{PARTITION_DIR, ScratchDir, lock, run, verify};
 
 fn populated_data_dir() -> ScratchDir {
     let scratch = ScratchDir::new();
-    let engine = Engine::builder(scratch.path()).shards(1).open().unwrap();
-    let client = engine.client();
-    let id = PartitionId::new(0, 0, 0);
-    client.catalog().create_stream("s").wait().unwrap();
-    client.catalog().create_topic("s", "t", TopicConfig::default()).wait().unwrap();
-    for _ in 0..3 {
-        let mut batch = BatchBuilder::new();
-        batch.push(Message::new(&[1; 696])).unwrap();
-        client.append(id, batch.finish().unwrap(), Ack::Written).wait().unwrap();
-    }
-    client.store_offset(id, ConsumerKey::group(0), 1, Ack::Durable).wait().unwrap();
+    let engine = with_topic(open_engine(&scratch), 1);
+    (0..3).for_each(|_| append(&engine, 0, &[1; 696], Ack::Written));
+    store_group_offset(&engine, 1);
     scratch
 }
 
@@ -40,13 +30,13 @@ fn junk_in_the_catalog_offsets_or_manifest_is_damage() {
         (&offsets, 0, 0),
         (&manifest, 0, 7),
     ] {
-        verify(scratch.path(), 0);
-        let path = scratch.path().join(name);
+        verify(&scratch, 0);
+        let path = scratch.join(name);
         let intact = fs::read(&path).unwrap();
         let mut damaged = intact.clone();
         damaged[from..].fill(junk);
         fs::write(&path, &damaged).unwrap();
-        verify(scratch.path(), 1);
+        verify(&scratch, 1);
         assert!(fs::read(&path).unwrap() == damaged, "verify changes nothing");
         fs::write(&path, intact).unwrap();
     }
@@ -55,23 +45,22 @@ fn junk_in_the_catalog_offsets_or_manifest_is_damage() {
 #[test]
 fn a_symlinked_partition_is_verified() {
     let scratch = populated_data_dir();
-    let partition = scratch.path().join(PARTITION_DIR);
-    let elsewhere = scratch.path().join("other-disk");
+    let partition = scratch.join(PARTITION_DIR);
+    let elsewhere = scratch.join("other-disk");
     fs::rename(&partition, &elsewhere).unwrap();
     symlink(&elsewhere, &partition).unwrap();
-    assert_eq!(verify(scratch.path(), 0)[0]["batches"], 3);
+    assert_eq!(verify(&scratch, 0)[0]["batches"], 3);
     fs::remove_dir_all(elsewhere).unwrap();
-    dump(with_path(&["verify"], scratch.path())).expect_exit(2);
+    run("verify", &scratch, 2);
 }
 
 /// Asserts that `verify` fails because of `file`, and returns the explanation.
 fn expect_fault(scratch: &ScratchDir, file: &str) -> String {
-    let document = dump(with_path(&["verify", "--json"], scratch.path())).expect_exit(1).json();
-    assert_matches_schema(&document, "verify");
+    let document = run_json("verify", scratch, 1);
     let fault = &document["data"][0]["faults"][0];
     assert_eq!(fault["file"], file);
     let detail = fault["detail"].as_str().unwrap();
-    assert!(dump(with_path(&["verify"], scratch.path())).expect_exit(1).out.contains(detail));
+    assert!(run("verify", scratch, 1).out.contains(detail));
     detail.to_owned()
 }
 
@@ -80,7 +69,7 @@ fn files_that_prevent_broker_startup_are_faults() {
     let scratch = populated_data_dir();
     scratch.write_file("users", &encode_users("{}"));
     scratch.write_file("cluster/checkpoint", &checkpoint_header(1, b""));
-    verify(scratch.path(), 0);
+    verify(&scratch, 0);
     for file in [
         "users",
         "root-password",
@@ -97,9 +86,9 @@ fn files_that_prevent_broker_startup_are_faults() {
     }
     scratch.write_file("cluster/log/catalog.redb", b"junk");
     expect_fault(&scratch, "cluster/log");
-    fs::remove_file(scratch.path().join("LOCK")).unwrap();
+    fs::remove_file(scratch.join("LOCK")).unwrap();
     for file in ["users", "LOCK"] {
-        fs::create_dir(scratch.path().join(file)).unwrap();
+        fs::create_dir(scratch.join(file)).unwrap();
         assert!(expect_fault(&scratch, file).contains("not a regular file"));
     }
 }
@@ -127,7 +116,7 @@ fn the_other_copy_tells_a_checkpoint_with_a_damaged_version_from_a_newer_one() {
 fn verify_accepts_the_same_catalog_versions_as_the_engine() {
     for version in [1, 2, 5, 6] {
         let scratch = populated_data_dir();
-        let catalog = redb::Database::open(scratch.path().join("catalog.redb")).unwrap();
+        let catalog = redb::Database::open(scratch.join("catalog.redb")).unwrap();
         let write = catalog.begin_write().unwrap();
         write.open_table(redb::TableDefinition::<u64, ()>::new("unmade")).unwrap();
         let mut meta = write.open_table(redb::TableDefinition::<&str, u64>::new("meta")).unwrap();
@@ -137,8 +126,8 @@ fn verify_accepts_the_same_catalog_versions_as_the_engine() {
         write.commit().unwrap();
         drop(catalog);
         let is_known = (2..=5).contains(&version);
-        verify(scratch.path(), i32::from(!is_known));
-        assert_eq!(Engine::builder(scratch.path()).shards(1).open().is_ok(), is_known, "{version}");
+        verify(&scratch, i32::from(!is_known));
+        assert_eq!(Engine::builder(&*scratch).shards(1).open().is_ok(), is_known, "{version}");
     }
 }
 
@@ -146,28 +135,26 @@ fn verify_accepts_the_same_catalog_versions_as_the_engine() {
 fn a_lost_partition_directory_is_a_fault_until_the_loss_is_accepted() {
     for lost in [PARTITION_DIR, "streams"] {
         let scratch = populated_data_dir();
-        fs::remove_dir_all(scratch.path().join(lost)).unwrap();
+        fs::remove_dir_all(scratch.join(lost)).unwrap();
         let marker = format!("{PARTITION_DIR}/accept-loss");
         assert!(expect_fault(&scratch, PARTITION_DIR).contains("corelog-broker losses"));
-        fs::create_dir_all(scratch.path().join(PARTITION_DIR).join("lost+found")).unwrap();
+        fs::create_dir_all(scratch.join(PARTITION_DIR).join("lost+found")).unwrap();
         expect_fault(&scratch, PARTITION_DIR);
-        fs::create_dir(scratch.path().join(marker)).unwrap();
-        verify(scratch.path(), 0);
+        fs::create_dir(scratch.join(marker)).unwrap();
+        verify(&scratch, 0);
     }
 }
 
 #[test]
 fn a_lost_partition_directory_is_a_fault_while_the_engine_runs() {
     let scratch = populated_data_dir();
-    let engine = Engine::builder(scratch.path()).shards(1).open().unwrap();
+    let engine = Engine::builder(&*scratch).shards(1).open().unwrap();
     let client = engine.client();
     client.catalog().create_topic("s", "new", TopicConfig::default()).wait().unwrap();
-    let mut batch = BatchBuilder::new();
-    batch.push(Message::new(&[1; 100_000])).unwrap();
-    client.append(PartitionId::new(0, 1, 0), batch.finish().unwrap(), Ack::Durable).wait().unwrap();
-    verify(scratch.path(), 0);
+    append_to(&engine, PartitionId::new(0, 1, 0), &[1; 100_000]);
+    verify(&scratch, 0);
     for dir in ["streams/0/topics/1/partitions/0", PARTITION_DIR] {
-        fs::remove_dir_all(scratch.path().join(dir)).unwrap();
+        fs::remove_dir_all(scratch.join(dir)).unwrap();
         expect_fault(&scratch, dir);
     }
 }
@@ -177,28 +164,26 @@ fn a_lost_partition_directory_is_a_fault_while_the_engine_runs() {
 #[test]
 fn a_directory_whose_lock_is_held_is_checked_like_any_other() {
     let scratch = populated_data_dir();
-    let lock = fs::File::open(scratch.path().join("LOCK")).unwrap();
-    lock.lock().unwrap();
-    verify(scratch.path(), 0);
-    let path = scratch.path().join("catalog.redb");
+    let _lock = lock(&scratch.join("LOCK"));
+    verify(&scratch, 0);
+    let path = scratch.join("catalog.redb");
     let intact = fs::read(&path).unwrap();
     fs::write(&path, [&intact[..4096], &vec![7; intact.len() - 4096]].concat()).unwrap();
-    verify(scratch.path(), 1);
+    verify(&scratch, 1);
     fs::write(&path, intact).unwrap();
-    fs::remove_dir_all(scratch.path().join(PARTITION_DIR)).unwrap();
+    fs::remove_dir_all(scratch.join(PARTITION_DIR)).unwrap();
     expect_fault(&scratch, PARTITION_DIR);
 }
 
 #[test]
 fn an_unused_partition_of_a_journaled_engine_needs_no_directory() {
     let scratch = populated_data_dir();
-    let builder =
-        || Engine::builder(scratch.path()).shards(1).journal(true).journal_bytes(256 << 10);
+    let builder = || Engine::builder(&*scratch).shards(1).journal(true).journal_bytes(256 << 10);
     let engine = builder().open().unwrap();
     engine.client().catalog().create_topic("s", "idle", TopicConfig::default()).wait().unwrap();
     engine.close_blocking().unwrap();
     // The next startup records that the topic's creation is complete.
     builder().open().unwrap().close_blocking().unwrap();
-    assert!(!scratch.path().join("streams/0/topics/1/partitions/0").exists());
-    verify(scratch.path(), 0);
+    assert!(!scratch.join("streams/0/topics/1/partitions/0").exists());
+    verify(&scratch, 0);
 }

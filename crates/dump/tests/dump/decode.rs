@@ -9,6 +9,7 @@ use corelog_format::{BatchBuilder, HeaderValue, Message, UserHeadersBuilder};
 use corelog_testkit::wait::WAIT_TIMEOUT;
 use serde_json::{Value, json};
 
+use crate::schema::assert_matches_schema;
 use crate::support::{RunOutput, dump, dump_command, dump_with_input, vectors_dir};
 
 fn hex(bytes: &[u8]) -> String {
@@ -34,6 +35,7 @@ fn every_test_vector_decodes_to_its_expected_value_or_error() {
         let replies = decode(&wire_type, &(lines.join("\n") + "\n")).json_lines();
         assert_eq!(replies.len(), rows.len(), "{wire_type}");
         for (row, reply) in rows.iter().zip(&replies) {
+            assert_matches_schema(reply, "decode");
             if row["ok"] == true {
                 assert_eq!(*reply, row["value"], "{wire_type} {}", row["hex"]);
                 values += 1;

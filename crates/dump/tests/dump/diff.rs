@@ -6,25 +6,22 @@ use std::io::Read;
 use std::path::Path;
 use std::process::Stdio;
 
-use corelog::{Ack, Message, PartitionId, TopicConfig};
+use corelog::{PartitionId, TopicConfig};
 use corelog_format::{Manifest, Mark, TieredManifest, gap_file_name, segment_file_name};
 use corelog_testkit::wait::until;
 use serde_json::{Value, json};
 
-use crate::names::populated_engine;
+use crate::engine::{append_to, populated_engine};
 use crate::schema::assert_matches_schema;
 use crate::support::{
-    RunOutput, ScratchDir, Segment, dump, dump_command, iggy_fixture_log, iggy_fixture_partition,
+    RunOutput, ScratchDir, Segment, diff, dump_command, iggy_fixture_log, iggy_fixture_partition,
+    lock, run,
 };
 
-fn diff(a: &Path, b: &Path) -> RunOutput {
-    dump([Path::new("diff"), Path::new("--json"), a, b])
-}
-
 fn expect_difference(a: &Path, b: &Path) -> Value {
-    let text = dump([Path::new("diff"), a, b]).expect_exit(1).out;
+    let text = diff("", a, b, 1).out;
     assert!(text.starts_with("logs differ"), "{text}");
-    let document = diff(a, b).expect_exit(1).json();
+    let document = diff("--json", a, b, 1).json();
     assert_eq!((&document["schema"], &document["equal"]), (&1.into(), &false.into()));
     document
 }
@@ -43,16 +40,16 @@ fn the_same_log_is_equal_however_it_is_split_or_padded() {
     // Zeros at the end of a segment that is not the last one.
     scratch.write_file("d/00000000000000000000.log", &[&whole.bytes[..split], &[0; 9000]].concat());
     scratch.write_file("d/00000000000000000005.log", &whole.bytes[split..]);
-    let b = scratch.path().join("b");
-    let d = scratch.path().join("d");
+    let b = scratch.join("b");
+    let d = scratch.join("d");
     for one in [&a, &b, &c, &d] {
         for other in [&a, &b, &c, &d] {
-            let document = diff(one, other).expect_exit(0).json();
+            let document = diff("--json", one, other, 0).json();
             assert_eq!(document["equal"], true);
             assert_eq!(document["bytes"], whole.bytes.len());
         }
     }
-    assert!(dump([Path::new("diff"), &a, &b]).expect_exit(0).out.starts_with("identical"));
+    assert!(diff("", &a, &b, 0).out.starts_with("identical"));
 }
 
 #[test]
@@ -108,13 +105,8 @@ fn mismatched_or_missing_paths_are_an_error() {
     let scratch = ScratchDir::new();
     let a = Segment::new(0, 0, &[1]).write(&scratch, "streams/0/topics/0/partitions/0");
     Segment::new(1, 0, &[1]).write(&scratch, "streams/0/topics/0/partitions/1");
-    assert!(diff(scratch.path(), &a).expect_exit(2).err.contains("one on each side"));
-    diff(&a, &scratch.path().join("missing.log")).expect_exit(2);
-}
-
-fn run_diff_with_shared_flag(flags: &[&str], a: &Path, b: &Path) -> RunOutput {
-    let words = ["diff", "--shared"].iter().chain(flags).map(Path::new);
-    dump(words.chain([a, b]))
+    assert!(diff("--json", &scratch, &a, 2).err.contains("one on each side"));
+    diff("--json", &a, &scratch.join("missing.log"), 2);
 }
 
 #[test]
@@ -123,7 +115,7 @@ fn recreated_or_purged_partitions_are_not_compared_with_their_older_backup() {
     let backup = ScratchDir::new();
     let client = engine.client();
     let catalog = engine.client().catalog();
-    client.backup(backup.path()).wait().unwrap();
+    client.backup(&*backup).wait().unwrap();
     let config = || TopicConfig { partitions: 2, ..TopicConfig::default() };
     catalog.delete_topic("shop", "orders").wait().unwrap();
     catalog.create_topic("shop", "refunds", config()).wait().unwrap();
@@ -133,11 +125,9 @@ fn recreated_or_purged_partitions_are_not_compared_with_their_older_backup() {
     catalog.delete_topic("lab", "orders").wait().unwrap();
     catalog.create_topic("lab", "orders", config()).wait().unwrap();
     for (stream, topic) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
-        let id = PartitionId::new(stream, topic, 1);
-        client.append_messages(id, [Message::new(b"new")], Ack::Durable).wait().unwrap();
+        append_to(&engine, PartitionId::new(stream, topic, 1), b"new");
     }
-    let document =
-        run_diff_with_shared_flag(&["--json"], data.path(), backup.path()).expect_exit(0).json();
+    let document = diff("--shared --json", &data, &backup, 0).json();
     assert_matches_schema(&document, "diff");
     let partitions = document["partitions"].as_array().unwrap();
     let topics = "different_topics";
@@ -148,31 +138,21 @@ fn recreated_or_purged_partitions_are_not_compared_with_their_older_backup() {
     );
     let text = "different topics with the same id, shop/refunds in A and shop/orders in B";
     for level in ["", "streams/0/topics/0/partitions/1"] {
-        let a = data.path().join(level);
-        let b = backup.path().join(level);
-        assert!(run_diff_with_shared_flag(&[], &a, &b).expect_exit(0).out.contains(text));
-        assert!(dump([Path::new("diff"), &a, &b]).expect_exit(1).out.contains(text));
+        let a = data.join(level);
+        let b = backup.join(level);
+        assert!(diff("--shared", &a, &b, 0).out.contains(text));
+        assert!(diff("", &a, &b, 1).out.contains(text));
     }
 
     // Another broker's data and a misplaced partition directory are real differences.
     let (other, _engine) = populated_engine(false);
-    assert!(
-        run_diff_with_shared_flag(&[], other.path(), backup.path())
-            .expect_exit(1)
-            .out
-            .contains("differ in 8 of 8")
-    );
-    let partition = |topic| backup.path().join(format!("streams/1/topics/{topic}/partitions/0"));
+    assert!(diff("--shared", &other, &backup, 1).out.contains("differ in 8 of 8"));
+    let partition = |topic| backup.join(format!("streams/1/topics/{topic}/partitions/0"));
     for name in ["manifest", &segment_file_name(0)] {
         fs::remove_file(partition(0).join(name)).unwrap();
         fs::copy(partition(1).join(name), partition(0).join(name)).unwrap();
     }
-    assert!(
-        run_diff_with_shared_flag(&[], data.path(), backup.path())
-            .expect_exit(1)
-            .out
-            .contains("0 to 0 differ")
-    );
+    assert!(diff("--shared", &data, &backup, 1).out.contains("0 to 0 differ"));
 }
 
 pub(crate) const GAPPED_LOG_END_OFFSET: u64 = 179;
@@ -217,12 +197,7 @@ pub(crate) fn run_paused_midway(words: &str, dir: &Path, meanwhile: impl FnOnce(
     meanwhile();
     let mut err = String::new();
     reader.read_to_string(&mut err).unwrap();
-    let output = child.wait_with_output().unwrap();
-    RunOutput {
-        exit_code: output.status.code(),
-        out: String::from_utf8(output.stdout).unwrap(),
-        err,
-    }
+    RunOutput { err, ..child.wait_with_output().unwrap().into() }
 }
 
 #[test]
@@ -263,12 +238,12 @@ fn segments_that_are_removed_during_the_comparison_are_not_a_difference() {
         ),
     ];
     let scratch = ScratchDir::new();
-    write_log_with_gaps(&scratch.path().join("b/partitions/0"));
+    write_log_with_gaps(&scratch.join("b/partitions/0"));
     for (number, (change, code, text)) in cases.into_iter().enumerate() {
-        let dir = scratch.path().join(format!("{number}/partitions/0"));
+        let dir = scratch.join(format!("{number}/partitions/0"));
         write_log_with_gaps(&dir);
         let words = format!("diff --shared {number} b");
-        let output = run_paused_midway(&words, scratch.path(), || change(&dir));
+        let output = run_paused_midway(&words, &scratch, || change(&dir));
         assert!(
             output.exit_code == Some(code) && output.out.contains(text),
             "{number}: {output:?}"
@@ -282,18 +257,10 @@ fn the_shared_flag_compares_only_the_offsets_that_both_files_contain() {
     let whole = Segment::new(0, 0, &[2, 3, 1]);
     let a = scratch.write_file("a.log", &whole.bytes[..whole.batch_ranges[2].start]);
     let b = scratch.write_file("b.log", &whole.bytes[whole.batch_ranges[1].start..]);
-    assert!(
-        run_diff_with_shared_flag(&[], &a, &b)
-            .expect_exit(0)
-            .out
-            .contains("all 3 compared messages match")
-    );
-    assert_eq!(
-        run_diff_with_shared_flag(&["--json"], &a, &a).expect_exit(0).json()["shared_equal"],
-        true
-    );
+    assert!(diff("--shared", &a, &b, 0).out.contains("all 3 compared messages match"));
+    assert_eq!(diff("--shared --json", &a, &a, 0).json()["shared_equal"], true);
     let other = scratch.write_file("c.log", &Segment::new(0, 2, &[2]).bytes);
-    let out = run_diff_with_shared_flag(&["--color", "always"], &a, &other).expect_exit(1).out;
+    let out = diff("--shared --color always", &a, &other, 1).out;
     assert!(out.contains("\x1b[1;31mlogs differ in 1 of 1"), "{out}");
 }
 
@@ -301,20 +268,14 @@ fn the_shared_flag_compares_only_the_offsets_that_both_files_contain() {
 fn a_blank_partition_without_a_manifest_is_tolerated_only_while_an_engine_runs() {
     let (data, engine) = populated_engine(false);
     let backup = ScratchDir::new();
-    engine.client().backup(backup.path()).wait().unwrap();
+    engine.client().backup(&*backup).wait().unwrap();
     engine.close_blocking().unwrap();
-    let partition = data.path().join("streams/0/topics/0/partitions/0");
+    let partition = data.join("streams/0/topics/0/partitions/0");
     fs::remove_dir_all(&partition).unwrap();
     fs::create_dir(&partition).unwrap();
     fs::write(partition.join(segment_file_name(0)), "").unwrap();
-    assert!(
-        run_diff_with_shared_flag(&[], data.path(), backup.path())
-            .expect_exit(1)
-            .out
-            .contains("differ in 1 of 8")
-    );
-    let lock = fs::File::open(data.path().join("LOCK")).unwrap();
-    lock.lock().unwrap();
-    run_diff_with_shared_flag(&[], data.path(), backup.path()).expect_exit(0);
-    dump([Path::new("index"), Path::new("check"), data.path()]).expect_exit(0);
+    assert!(diff("--shared", &data, &backup, 1).out.contains("differ in 1 of 8"));
+    let _lock = lock(&data.join("LOCK"));
+    diff("--shared", &data, &backup, 0);
+    run("index check", &data, 0);
 }

@@ -3,7 +3,9 @@
 use corelog_format::{Manifest, Mark, segment_file_name};
 use serde_json::{Value, json};
 
-use crate::support::{ScratchDir, Segment, dump, verify, verify_single_segment};
+use crate::support::{
+    ScratchDir, Segment, manifest_file, run, set_len, try_run, verify, verify_single_segment,
+};
 
 /// Writes a partition with one segment of three batches, a manifest, and damage in the last batch.
 fn partition_with_damaged_tail(
@@ -25,7 +27,7 @@ fn tail_damage_is_corrupt_below_the_mark_and_torn_above() {
             if below { s.bytes.len() } else { s.batch_ranges[2].start }
         });
         // The result is the same for the segment file and for its directory.
-        for path in [path, scratch.path().join("p")] {
+        for path in [path, scratch.join("p")] {
             let report = verify_single_segment(&path, 1);
             assert_eq!((&report["verdict"], &report["batches"]), (&json!(verdict), &json!(2)));
         }
@@ -44,8 +46,7 @@ fn a_log_that_ends_before_its_mark_is_corrupt() {
         segment.index.truncate(2);
         let path = segment.write(&scratch, "p");
         // Extend the file with unwritten zeros, which are a hole if the file system supports that.
-        let file = std::fs::File::options().write(true).open(&path).expect("opened");
-        file.set_len((segment.bytes.len() + tail) as u64).expect("longer");
+        set_len(&path, (segment.bytes.len() + tail) as u64);
         let report = verify_single_segment(&path, 1);
         assert_eq!((&report["verdict"], &report["batches"]), (&json!("corrupt"), &json!(2)));
         assert_eq!(report["faults"][0]["offset"], 4);
@@ -63,7 +64,7 @@ fn segments_before_the_marks_segment_are_durable_and_later_ones_are_not() {
         segment.write(&scratch, "p");
     }
     let verdicts = |code| -> Vec<Value> {
-        verify(&scratch.path().join("p"), code).iter().map(|r| r["verdict"].clone()).collect()
+        verify(&scratch.join("p"), code).iter().map(|r| r["verdict"].clone()).collect()
     };
     assert_eq!(verdicts(0), ["clean", "clean", "clean"]);
     // When only the first file is verified, no batch follows its damage, so it looks torn. It is
@@ -87,7 +88,7 @@ fn a_directory_in_place_of_a_durable_segment_is_corruption() {
     let path = segment.write(&scratch, "p");
     std::fs::remove_file(&path).expect("it is there");
     std::fs::create_dir(&path).expect("the name is free");
-    let reports = verify(&scratch.path().join("p"), 1);
+    let reports = verify(&scratch.join("p"), 1);
     assert_eq!((&reports[0]["verdict"], &reports[0]["batches"]), (&json!("corrupt"), &json!(0)));
 }
 
@@ -99,7 +100,7 @@ fn a_missing_first_segment_is_reported() {
     let stored = second.manifest_with_mark_at(second.bytes.len());
     scratch.write_file("p/manifest", &stored);
     second.write(&scratch, "p");
-    let reports = verify(&scratch.path().join("p"), 1);
+    let reports = verify(&scratch.join("p"), 1);
     let verdicts: Vec<_> = reports.iter().map(|report| report["verdict"].clone()).collect();
     assert_eq!(verdicts, ["clean", "corrupt"]);
     assert_eq!(reports[1]["faults"][0]["offset"], 0);
@@ -107,7 +108,7 @@ fn a_missing_first_segment_is_reported() {
     let picked = Manifest::pick(&stored[..4096], &stored[4096..]).expect("a valid manifest");
     let trimmed = Manifest { first_offset: 4, ..picked.expect("it is there").0 };
     scratch.write_file("p/manifest", &[trimmed.encode(), [0; 4096]].concat());
-    assert_eq!(verify_single_segment(&scratch.path().join("p"), 0)["verdict"], "clean");
+    assert_eq!(verify_single_segment(&scratch.join("p"), 0)["verdict"], "clean");
 }
 
 #[test]
@@ -117,7 +118,7 @@ fn a_missing_durable_segment_is_reported() {
     let second = Segment::new(0, 2, &[2]);
     scratch.write_file("p/manifest", &second.manifest_with_mark_at(second.bytes.len()));
     first.write(&scratch, "p");
-    let files = verify(&scratch.path().join("p"), 1);
+    let files = verify(&scratch.join("p"), 1);
     assert_eq!(files.len(), 2);
     assert_eq!((&files[0]["verdict"], &files[1]["verdict"]), (&json!("clean"), &json!("corrupt")));
     let path = files[1]["path"].as_str().expect("a path");
@@ -130,22 +131,20 @@ fn a_missing_durable_segment_is_reported() {
 #[test]
 fn a_log_that_ends_before_the_marks_segment_is_corrupt() {
     let mark = Mark { segment: 6, position: 0, next_offset: 6, last_timestamp: 0 };
-    let manifest = Manifest { sequence: 1, incarnation: 1, first_offset: 0, adopted_end: 0, mark };
     for (batches, ends, exists) in
         [(&[2, 2, 2][..], 6, false), (&[2, 2], 4, false), (&[2, 2], 4, true), (&[], 0, true)]
     {
         let scratch = ScratchDir::new();
-        scratch.write_file("p/manifest", &[manifest.encode(), [0; 4096]].concat());
+        scratch.write_file("p/manifest", &manifest_file(0, mark));
         Segment::new(0, 0, batches).write(&scratch, "p");
         if exists {
             Segment::new(0, 6, &[]).write(&scratch, "p");
         }
-        let dir = scratch.path().join("p");
-        let dir = dir.to_str().expect("UTF-8");
+        let dir = scratch.join("p");
         let code = i32::from(ends < 6);
-        let document = dump(["verify", "--json", dir]).expect_exit(code).json();
+        let document = run("verify --json", &dir, code).json();
         let holes = &document["partitions"][0]["holes"];
-        let lost = dump(["repair", "--json", dir]).json()["partitions"][0]["lost"].clone();
+        let lost = try_run("repair --json", &dir).json()["partitions"][0]["lost"].clone();
         let file = &document["files"][0];
         if ends == 6 {
             assert_eq!((&file["verdict"], holes, &lost), (&json!("clean"), &json!([]), &json!([])));
@@ -181,30 +180,29 @@ fn the_newer_manifest_slot_is_used_unless_it_is_torn() {
 #[test]
 fn an_empty_manifest_is_ignored_and_a_damaged_one_is_reported() {
     let (scratch, path) = partition_with_damaged_tail(|s| s.bytes.len());
-    let manifest = scratch.path().join("p/manifest");
-    let args = ["verify", "--json", path.to_str().expect("UTF-8")];
+    let manifest = scratch.join("p/manifest");
     // A manifest that was never written is treated as missing.
     for empty in [&[][..], &[0; 8192]] {
         std::fs::write(&manifest, empty).expect("written");
-        let output = dump(args).expect_exit(1);
+        let output = run("verify --json", &path, 1);
         assert!(output.err.is_empty() && output.out.contains("torn_tail"), "{output:?}");
     }
     // With both slots damaged there is no durable mark, as in recovery.
     std::fs::write(&manifest, [7; 8192]).expect("written");
-    let output = dump(args).expect_exit(1);
+    let output = run("verify --json", &path, 1);
     assert!(output.err.contains("manifest") && output.out.contains("torn_tail"), "{output:?}");
 }
 
 #[test]
 fn a_manifest_of_a_newer_version_is_an_error() {
     let (scratch, path) = partition_with_damaged_tail(|s| s.bytes.len());
-    let mut slot = std::fs::read(scratch.path().join("p/manifest")).expect("read");
+    let mut slot = std::fs::read(scratch.join("p/manifest")).expect("read");
     // The version is a u32 at byte 16. The u64 checksum at byte 8 covers the rest of the slot.
     slot[16] = 5;
     let sum = corelog_format::checksum::xxh3(&slot[16..4096]);
     slot[8..16].copy_from_slice(&sum.to_le_bytes());
-    std::fs::write(scratch.path().join("p/manifest"), slot).expect("written");
-    let output = dump(["verify", path.to_str().expect("UTF-8")]).expect_exit(2);
+    std::fs::write(scratch.join("p/manifest"), slot).expect("written");
+    let output = run("verify", &path, 2);
     assert!(output.err.contains("manifest") && output.err.contains("version 5"), "{output:?}");
 }
 
@@ -214,11 +212,10 @@ fn leftover_segments_below_the_first_retained_offset_are_reported_but_not_damage
     let first = Segment::new(0, 0, &[2]);
     let second = Segment::new(0, 2, &[2]);
     let mark = Mark { segment: 2, position: 0, next_offset: 2, last_timestamp: 1 };
-    let manifest = Manifest { sequence: 1, incarnation: 1, first_offset: 2, adopted_end: 0, mark };
-    scratch.write_file("p/manifest", &[manifest.encode(), [0; 4096]].concat());
+    scratch.write_file("p/manifest", &manifest_file(2, mark));
     first.write(&scratch, "p");
     second.write(&scratch, "p");
-    let files = verify(&scratch.path().join("p"), 0);
+    let files = verify(&scratch.join("p"), 0);
     assert_eq!(files[0]["findings"][0]["finding"], "not_retained");
     assert_eq!(files[1]["findings"], json!([]));
 }

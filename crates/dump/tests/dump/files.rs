@@ -4,28 +4,29 @@ use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::Stdio;
 
 use serde_json::Value;
 
+use crate::outputs::read_files_recursively;
 use crate::support::{
-    ScratchDir, Segment, dump, dump_command, iggy_fixture_partition, verify, verify_single_segment,
+    ScratchDir, Segment, command_on, dump, iggy_fixture_partition, run, try_run, verify,
+    verify_single_segment,
 };
 
-const READ_ONLY_COMMANDS: [&[&str]; 13] = [
-    &["ls"],
-    &["ls", "--json"],
-    &["show"],
-    &["show", "--messages", "--ndjson"],
-    &["show", "--reverse"],
-    &["stats"],
-    &["stats", "--json"],
-    &["extract"],
-    &["extract", "--format", "ndjson"],
-    &["verify"],
-    &["verify", "--json"],
-    &["index", "check"],
-    &["index", "rebuild"],
+const READ_ONLY_COMMANDS: [&str; 13] = [
+    "ls",
+    "ls --json",
+    "show",
+    "show --messages --ndjson",
+    "show --reverse",
+    "stats",
+    "stats --json",
+    "extract",
+    "extract --format ndjson",
+    "verify",
+    "verify --json",
+    "index check",
+    "index rebuild",
 ];
 
 /// Returns the path from a file's report.
@@ -50,7 +51,7 @@ fn each_segment_in_a_directory_gets_its_own_verdict() {
             fs::remove_file(path.with_extension("index")).expect("removed");
         }
     }
-    let files = verify(&scratch.path().join("p"), 1);
+    let files = verify(&scratch.join("p"), 1);
     let words = |name: &str| -> Vec<&str> {
         files.iter().map(|file| file[name].as_str().expect("a word")).collect()
     };
@@ -60,7 +61,7 @@ fn each_segment_in_a_directory_gets_its_own_verdict() {
         files.iter().map(|file| file["batches"].as_u64().expect("a number")).collect();
     assert_eq!(batches, [3, 2, 3, 3, 3, 0]);
     // `ls` verifies no checksums, so it succeeds and lists all six segments.
-    let output = dump([OsStr::new("ls"), scratch.path().join("p").as_os_str()]).expect_exit(0);
+    let output = run("ls", &scratch.join("p"), 0);
     assert_eq!(output.out.lines().count(), 8, "{output:?}");
 }
 
@@ -71,14 +72,14 @@ fn a_missing_middle_segment_is_corruption() {
     for (first, batches) in [(0, [2, 2]), (8, [2, 2]), (12, [2, 2])] {
         Segment::new(0, first, &batches).write(&scratch, "p");
     }
-    let files = verify(&scratch.path().join("p"), 1);
+    let files = verify(&scratch.join("p"), 1);
     let verdicts: Vec<&Value> = files.iter().map(|file| &file["verdict"]).collect();
     assert_eq!(verdicts, ["corrupt", "clean", "clean"]);
     let fault = &files[0]["faults"][0];
     assert_eq!((&fault["expected"], &fault["found"]), (&4.into(), &8.into()));
     // Individually named files are not a whole partition, so their continuity is not checked.
     assert_eq!(
-        verify_single_segment(&scratch.path().join("p/00000000000000000000.log"), 0)["verdict"],
+        verify_single_segment(&scratch.join("p/00000000000000000000.log"), 0)["verdict"],
         "clean"
     );
 }
@@ -91,7 +92,7 @@ fn a_torn_tail_before_a_non_empty_segment_is_corruption() {
     first.write(&scratch, "p");
     let second = Segment::new(0, 4, &[]);
     second.write(&scratch, "p");
-    let verdict = || verify(&scratch.path().join("p"), 1)[0]["verdict"].clone();
+    let verdict = || verify(&scratch.join("p"), 1)[0]["verdict"].clone();
     assert_eq!(verdict(), "torn_tail", "no readable batch follows the damage");
     Segment::new(0, 4, &[1]).write(&scratch, "p");
     assert_eq!(verdict(), "corrupt");
@@ -118,10 +119,10 @@ fn files_that_are_not_segments_are_reported_and_ignored() {
         scratch.write_file(&format!("p/{name}"), &segment.bytes);
     }
     for dir in ["lost+found", "00000000000000000004.log"] {
-        fs::create_dir(scratch.path().join("p").join(dir)).expect("created");
+        fs::create_dir(scratch.join("p").join(dir)).expect("created");
     }
     let target = scratch.write_file("elsewhere", &segment.bytes);
-    symlink(target, scratch.path().join("p/00000000000000000006.log")).expect("linked");
+    symlink(target, scratch.join("p/00000000000000000006.log")).expect("linked");
     scratch.write_file("p/00000000000000000008.index", b"");
     // These names are known, so they are not reported.
     let known = [
@@ -136,10 +137,9 @@ fn files_that_are_not_segments_are_reported_and_ignored() {
         scratch.write_file(&format!("p/{name}"), b"");
     }
     scratch.write_file("p/offsets/groups/1", &0_u64.to_le_bytes());
-    let partition = scratch.path().join("p");
+    let partition = scratch.join("p");
     for command in READ_ONLY_COMMANDS {
-        let args = command.iter().map(OsStr::new).chain([partition.as_os_str()]);
-        let output = dump(args).expect_exit(0);
+        let output = run(command, &partition, 0);
         let links = ["lost+found", "00000000000000000004.log", "00000000000000000006.log"];
         for name in foreign.iter().chain(&links).chain(&["00000000000000000008.index"]) {
             let line = output.err.lines().find(|line| line.contains(&format!("/{name}:")));
@@ -162,10 +162,10 @@ fn a_link_in_a_directory_is_not_followed() {
     let scratch = ScratchDir::new();
     let path = Segment::new(0, 0, &[2]).write(&scratch, "p");
     let index = path.with_extension("index");
-    let elsewhere = scratch.path().join("elsewhere");
+    let elsewhere = scratch.join("elsewhere");
     fs::rename(&index, &elsewhere).expect("moved");
     symlink(&elsewhere, &index).expect("linked");
-    let report = verify_single_segment(&scratch.path().join("p"), 0);
+    let report = verify_single_segment(&scratch.join("p"), 0);
     assert_eq!(report["index"], "bad");
     assert_eq!(report["findings"][0]["finding"], "index_unreadable");
 }
@@ -173,7 +173,7 @@ fn a_link_in_a_directory_is_not_followed() {
 #[test]
 fn verify_accepts_every_level_of_a_data_directory() {
     let scratch = ScratchDir::new();
-    drop(corelog::Engine::builder(scratch.path()).shards(1).open().expect("a catalog"));
+    drop(corelog::Engine::builder(&*scratch).shards(1).open().expect("a catalog"));
     let partition_dir = |s: u32, t: u32, p: u64| format!("streams/{s}/topics/{t}/partitions/{p}");
     for (stream, topic, partition) in
         [(0, 0, 0), (0, 0, 1), (0, 0, 10), (0, 0, 2), (0, 1, 0), (3, 0, 0)]
@@ -192,26 +192,21 @@ fn verify_accepts_every_level_of_a_data_directory() {
         ("streams/0/topics/0/partitions", 4),
         ("streams/0/topics/0/partitions/10", 1),
     ] {
-        assert_eq!(verify(&scratch.path().join(path), 0).len(), count, "{path}");
+        assert_eq!(verify(&scratch.join(path), 0).len(), count, "{path}");
     }
-    let files = verify(&scratch.path().join("streams/0/topics/0"), 0);
-    let partitions: Vec<&str> = files
-        .iter()
-        .map(|file| {
-            path_in_file_report(file).parent().and_then(Path::file_name).expect("a directory")
-        })
-        .map(|name| name.to_str().expect("UTF-8"))
-        .collect();
-    assert_eq!(partitions, ["0", "1", "2", "10"]);
+    let files = verify(&scratch.join("streams/0/topics/0"), 0);
+    let dirs =
+        ["0", "1", "2", "10"].map(|id| scratch.join("streams/0/topics/0/partitions").join(id));
+    assert!(files.iter().map(|file| path_in_file_report(file).parent().unwrap()).eq(&dirs));
     // The directory's name determines the partition id that the batches must have.
     Segment::new(7, 0, &[1, 1]).write(&scratch, &partition_dir(3, 0, 0));
-    let report = verify_single_segment(&scratch.path().join("streams/3"), 1);
+    let report = verify_single_segment(&scratch.join("streams/3"), 1);
     assert_eq!((&report["verdict"], &report["batches"]), (&"corrupt".into(), &2.into()));
     assert_eq!(report["faults"][0]["field"], "partition_id");
     // A data directory in which nothing was stored yet is fine.
     let fresh = ScratchDir::new();
     fresh.write_file("LOCK", b"");
-    assert!(dump([OsStr::new("ls"), fresh.path().as_os_str()]).expect_exit(0).err.is_empty());
+    assert!(run("ls", &fresh, 0).err.is_empty());
 }
 
 #[test]
@@ -227,8 +222,8 @@ fn a_segment_copied_under_another_name_is_verified() {
     let twice =
         dump([OsStr::new("verify"), OsStr::new("--json"), path, path]).expect_exit(0).json();
     assert_eq!(twice["files"].as_array().expect("a list").len(), 1);
-    symlink(path, scratch.path().join("link.log")).expect("linked");
-    verify_single_segment(&scratch.path().join("link.log"), 0);
+    symlink(path, scratch.join("link.log")).expect("linked");
+    verify_single_segment(&scratch.join("link.log"), 0);
 }
 
 #[test]
@@ -237,18 +232,17 @@ fn unusable_paths_and_invalid_arguments_exit_with_code_2() {
     let without_extension = scratch.write_file("00000000000000000000", b"x");
     let junk = scratch.write_file("junk.bin", &[0xA5; 1000]);
     let index = scratch.write_file("00000000000000000000.index", &[0; 24]);
-    let empty_dir = scratch.path().join("empty");
+    let empty_dir = scratch.join("empty");
     fs::create_dir(&empty_dir).expect("created");
-    let missing = scratch.path().join("missing.log");
-    let null = scratch.path().join("null.log");
+    let missing = scratch.join("missing.log");
+    let null = scratch.join("null.log");
     symlink("/dev/null", &null).expect("linked");
-    let dangling = scratch.path().join("dangling.log");
+    let dangling = scratch.join("dangling.log");
     symlink(&missing, &dangling).expect("linked");
     let null_device = Path::new("/dev/null").to_path_buf();
     for path in [without_extension, junk, index, empty_dir, missing, null, dangling, null_device] {
-        for command in READ_ONLY_COMMANDS.iter().chain(&[&["repair"][..], &["repair", "--apply"]]) {
-            let args = command.iter().map(OsStr::new).chain([path.as_os_str()]);
-            let output = dump(args).expect_exit(2);
+        for command in READ_ONLY_COMMANDS.into_iter().chain(["repair", "repair --apply"]) {
+            let output = run(command, &path, 2);
             assert!(output.err.contains(path.to_str().expect("UTF-8")), "{command:?}: {output:?}");
             assert_eq!(output.err.lines().count(), 1, "{output:?}");
         }
@@ -268,9 +262,9 @@ fn an_empty_segment_is_clean() {
     let scratch = ScratchDir::new();
     let path = scratch.write_file("00000000000000000042.log", b"");
     for command in READ_ONLY_COMMANDS {
-        dump(command.iter().map(OsStr::new).chain([path.as_os_str()])).expect_exit(0);
+        run(command, &path, 0);
     }
-    let listed = dump([OsStr::new("ls"), path.as_os_str()]).expect_exit(0).out;
+    let listed = run("ls", &path, 0).out;
     let line = listed.lines().nth(2).expect("a line");
     assert_eq!(line.split_whitespace().next(), Some("42"));
 }
@@ -282,7 +276,7 @@ fn a_failing_path_does_not_hide_the_verdicts_of_other_paths() {
     let mut torn = Segment::new(0, 0, &[1, 1]);
     torn.bytes.pop();
     let torn = torn.write(&scratch, "torn");
-    let missing = scratch.path().join("missing.log");
+    let missing = scratch.join("missing.log");
     let args = [OsStr::new("verify"), missing.as_os_str(), torn.as_os_str(), good.as_os_str()];
     let output = dump(args).expect_exit(2);
     assert!(output.out.contains("torn_tail") && output.out.contains("clean"), "{output:?}");
@@ -292,17 +286,11 @@ fn a_failing_path_does_not_hide_the_verdicts_of_other_paths() {
 #[test]
 fn a_closed_pipe_ends_every_command_quietly() {
     let partition = iggy_fixture_partition();
-    let runs = READ_ONLY_COMMANDS.iter().map(|command| (*command, partition.as_os_str()));
-    for (command, last) in runs.chain([(&["decode", "name"][..], OsStr::new("0167"))]) {
+    let runs = READ_ONLY_COMMANDS.into_iter().map(|command| (command, &*partition));
+    for (command, last) in runs.chain([("decode name", Path::new("0167"))]) {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
-        let output = dump_command()
-            .args(command)
-            .arg(last)
-            .stdout(writer)
-            .stderr(Stdio::piped())
-            .output()
-            .expect("it runs");
+        let output = command_on(command, last).stdout(writer).output().expect("it runs");
         let err = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(0) && err.is_empty(), "{command:?}: {output:?}");
     }
@@ -311,12 +299,8 @@ fn a_closed_pipe_ends_every_command_quietly() {
 #[test]
 fn an_output_that_cannot_be_written_is_an_error() {
     let full = fs::File::options().write(true).open("/dev/full").expect("/dev/full");
-    let output = dump_command()
-        .arg("verify")
-        .arg(iggy_fixture_partition())
-        .stdout(full)
-        .output()
-        .expect("it runs");
+    let output =
+        command_on("verify", &iggy_fixture_partition()).stdout(full).output().expect("it runs");
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("output"), "{output:?}");
 }
@@ -330,21 +314,15 @@ fn read_only_commands_modify_no_file() {
     segment.index.truncate(1);
     scratch.write_file("p/manifest", &segment.manifest_with_mark_at(10));
     segment.write(&scratch, "p");
-    let snapshot = || -> Vec<_> {
-        let mut all: Vec<_> = fs::read_dir(scratch.path().join("p"))
-            .expect("listed")
-            .map(|entry| {
-                let path = entry.expect("an entry").path();
-                let modified = fs::metadata(&path).and_then(|m| m.modified()).expect("a time");
-                (path.clone(), modified, fs::read(path).expect("read"))
-            })
-            .collect();
-        all.sort();
-        all
+    let snapshot = || {
+        let files = read_files_recursively(&scratch);
+        let times =
+            Vec::from_iter(files.keys().map(|it| it.metadata().unwrap().modified().unwrap()));
+        (files, times, fs::read_dir(scratch.join("p")).unwrap().count())
     };
     let before = snapshot();
     for command in READ_ONLY_COMMANDS {
-        dump(command.iter().map(OsStr::new).chain([scratch.path().join("p").as_os_str()]));
+        try_run(command, &scratch.join("p"));
     }
     assert_eq!(before, snapshot());
 }
@@ -353,7 +331,7 @@ fn read_only_commands_modify_no_file() {
 fn control_characters_in_file_names_are_escaped() {
     let scratch = ScratchDir::new();
     let path = scratch.write_file("a\n\u{1b}[2Jb.log", b"");
-    let output = dump([OsStr::new("verify"), path.as_os_str()]).expect_exit(0);
+    let output = run("verify", &path, 0);
     assert!(output.out.contains("a\\n\\u{1b}[2Jb.log"), "{output:?}");
     assert_eq!(output.out.lines().count(), 1);
 }
@@ -361,10 +339,10 @@ fn control_characters_in_file_names_are_escaped() {
 #[test]
 fn an_unreadable_stream_directory_is_an_error() {
     let scratch = ScratchDir::new();
-    let stream = scratch.path().join("streams/1");
+    let stream = scratch.join("streams/1");
     fs::create_dir_all(&stream).expect("created");
     // Unlike missing permissions, a symlink loop also causes an error for root.
     symlink("topics", stream.join("topics")).expect("linked");
-    let output = dump([OsStr::new("verify"), scratch.path().as_os_str()]).expect_exit(2);
+    let output = run("verify", &scratch, 2);
     assert!(output.err.contains("streams/1/topics"), "{output:?}");
 }

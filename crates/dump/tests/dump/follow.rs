@@ -14,9 +14,7 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::Value;
 
 use crate::schema::assert_matches_schema;
-use crate::support::{
-    ScratchDir, Segment, dump, dump_command, o_direct_flags_of_open_logs, with_path,
-};
+use crate::support::{ScratchDir, Segment, command_on, o_direct_flags_of_open_logs, run};
 
 /// A running `follow` process, which is killed on drop.
 pub(crate) struct FollowProcess {
@@ -27,10 +25,8 @@ pub(crate) struct FollowProcess {
 
 impl FollowProcess {
     pub(crate) fn start(partition: &Path, flags: &[&str]) -> FollowProcess {
-        let mut child = dump_command()
-            .args(["follow", "--ndjson", "--messages"])
+        let mut child = command_on("follow --ndjson --messages", partition)
             .args(flags)
-            .arg(partition)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
@@ -133,7 +129,7 @@ impl ActiveSegment {
 #[test]
 fn new_messages_are_printed_across_segment_rolls() {
     let scratch = ScratchDir::new();
-    let dir = scratch.path().join("partitions/0");
+    let dir = scratch.join("partitions/0");
     let first = Segment::new(0, 0, &[2, 3, 1, 2]);
     let mut active = ActiveSegment::create(&dir, 0);
     active.write_up_to(&first, first.batch_ranges[0].end);
@@ -174,7 +170,7 @@ fn new_messages_are_printed_across_segment_rolls() {
 fn offsets_that_retention_deletes_before_they_are_read_are_reported() {
     let scratch = ScratchDir::new();
     let first = Segment::new(0, 0, &[2]).write(&scratch, ".");
-    let mut follower = FollowProcess::start(scratch.path(), &["--from", "start"]);
+    let mut follower = FollowProcess::start(&scratch, &["--from", "start"]);
     follower.expect_offsets(0..2);
     follower.run_while_suspended(|| {
         fs::remove_file(first).unwrap();
@@ -194,7 +190,7 @@ fn damage_in_a_sealed_segment_is_reported_even_without_a_batch_header() {
     sealed.bytes.extend(b"garbage");
     sealed.write(&scratch, ".");
     Segment::new(0, 4, &[2]).write(&scratch, ".");
-    let mut follower = FollowProcess::start(scratch.path(), &["--from", "start"]);
+    let mut follower = FollowProcess::start(&scratch, &["--from", "start"]);
     follower.expect_offsets(2..6);
     let (code, err) = follower.send_sigint_and_wait();
     assert_eq!(code, Some(1));
@@ -204,7 +200,7 @@ fn damage_in_a_sealed_segment_is_reported_even_without_a_batch_header() {
 #[test]
 fn follow_restarts_at_offset_zero_after_a_purge() {
     let scratch = ScratchDir::new();
-    let dir = scratch.path().join("partitions/0");
+    let dir = scratch.join("partitions/0");
     let old = Segment::new(0, 0, &[2, 2]);
     let mut active = ActiveSegment::create(&dir, 0);
     active.write_up_to(&old, old.bytes.len());
@@ -222,7 +218,7 @@ fn follow_restarts_at_offset_zero_after_a_purge() {
 #[test]
 fn persistent_damage_is_reported_and_skipped() {
     let scratch = ScratchDir::new();
-    let dir = scratch.path().join("partitions/0");
+    let dir = scratch.join("partitions/0");
     let mut segment = Segment::new(0, 0, &[2, 2, 2]);
     segment.bytes[segment.batch_ranges[1].start + 300] ^= 1;
     let mut active = ActiveSegment::create(&dir, 0);
@@ -238,7 +234,7 @@ fn persistent_damage_is_reported_and_skipped() {
 #[test]
 fn a_closed_pipe_ends_an_idle_follow() {
     let scratch = ScratchDir::new();
-    let dir = scratch.path().join("partitions/0");
+    let dir = scratch.join("partitions/0");
     let segment = Segment::new(0, 0, &[2]);
     let mut active = ActiveSegment::create(&dir, 0);
     active.write_up_to(&segment, segment.bytes.len());
@@ -254,12 +250,10 @@ fn a_closed_pipe_ends_an_idle_follow() {
 #[test]
 fn follow_output_matches_its_schemas() {
     let scratch = ScratchDir::new();
-    let dir = scratch.path().join("partitions/0");
+    let dir = scratch.join("partitions/0");
     Segment::new(0, 0, &[2, 2]).write(&scratch, "partitions/0");
-    let limit = ["follow", "--ndjson", "--from", "start", "--limit", "2"];
-    let batches = dump(with_path(&limit, &dir)).expect_exit(0).json_lines();
-    let messages =
-        dump(with_path(&[&limit[..], &["--messages"]].concat(), &dir)).expect_exit(0).json_lines();
+    let batches = run("follow --ndjson --from start --limit 2", &dir, 0).json_lines();
+    let messages = run("follow --ndjson --from start --limit 2 --messages", &dir, 0).json_lines();
     assert_eq!((batches.len(), messages.len()), (2, 2));
     batches.iter().for_each(|line| assert_matches_schema(line, "follow-batch"));
     messages.iter().for_each(|line| assert_matches_schema(line, "follow-message"));
@@ -268,16 +262,13 @@ fn follow_output_matches_its_schemas() {
 #[test]
 fn follow_exits_at_its_limit_and_rejects_invalid_arguments() {
     let scratch = ScratchDir::new();
-    let dir = scratch.path().join("partitions/0");
+    let dir = scratch.join("partitions/0");
     Segment::new(0, 0, &[2, 2]).write(&scratch, "partitions/0");
-    let output = dump(with_path(&["follow", "--from", "1", "--limit", "2", "--messages"], &dir));
-    assert_eq!(output.expect_exit(0).out.lines().count(), 2);
-    assert_eq!(
-        dump(with_path(&["follow", "--from", "0", "--limit", "0"], &dir)).expect_exit(0).out,
-        ""
-    );
-    dump(with_path(&["follow", "--from", "soon"], &dir)).expect_exit(2);
-    dump(with_path(&["follow"], &scratch.path().join("missing"))).expect_exit(2);
+    let output = run("follow --from 1 --limit 2 --messages", &dir, 0);
+    assert_eq!(output.out.lines().count(), 2);
+    assert_eq!(run("follow --from 0 --limit 0", &dir, 0).out, "");
+    run("follow --from soon", &dir, 2);
+    run("follow", &scratch.join("missing"), 2);
 }
 
 #[test]
@@ -287,7 +278,7 @@ fn following_a_topic_includes_newly_added_partitions() {
         |id, base| Segment::new(id, base, &[2]).write(&scratch, &format!("partitions/{id}"));
     write(0, 0);
     write(1, 10);
-    let mut follower = FollowProcess::start(scratch.path(), &["--from", "start"]);
+    let mut follower = FollowProcess::start(&scratch, &["--from", "start"]);
     follower.expect_offsets(0..2);
     follower.expect_offsets(10..12);
     for (id, base) in [(1, 12), (2, 20), (0, 2)] {
@@ -306,7 +297,7 @@ fn follow_tolerates_a_segment_deleted_between_listing_and_opening() {
     for number in 0..600 {
         scratch.write_file(&format!("{number:x<250}"), b"");
     }
-    let mut follower = FollowProcess::start(scratch.path(), &["--from", "start", "--limit", "1"]);
+    let mut follower = FollowProcess::start(&scratch, &["--from", "start", "--limit", "1"]);
     let mut notices = BufReader::new(follower.child.stderr.take().unwrap()).lines();
     notices.next();
     fs::remove_file(first).unwrap();
@@ -328,7 +319,7 @@ fn follow_ends_when_every_partition_has_passed_the_selected_range() {
             scratch.write_file(&format!("partitions/{id}/manifest"), &manifest);
             write(id, segment);
         }
-        let mut follower = FollowProcess::start(scratch.path(), &["--from=start", range]);
+        let mut follower = FollowProcess::start(&scratch, &["--from=start", range]);
         follower.expect_offsets(0..4);
         follower.expect_offsets(0..2);
         follower.wait_for_two_polls();

@@ -2,20 +2,18 @@
 //! still reported.
 
 use std::fs;
-use std::path::Path;
 
-use corelog::consumers::ConsumerKey;
 use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
 use corelog_format::{index_file_name, segment_file_name};
-use corelog_testkit::{archive, copy_consistent_snapshot};
+use corelog_testkit::copy_consistent_snapshot;
 
+use crate::engine::store_group_offset;
 use crate::schema::assert_matches_schema;
-use crate::support::{RunOutput, ScratchDir, Segment, dump_command};
+use crate::support::{PARTITION_DIR, RunOutput, ScratchDir, Segment, lock, run_in, unpack_fixture};
 
 /// The data directory, relative to the scratch directory in which commands run. Its length is
 /// realistic, because it affects the width of the printed tables.
 const DATA_DIR: &str = "var/lib/corelog/production";
-const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 const FIRST_PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 
 const WORDS_THAT_INDICATE_A_PROBLEM: &str = "missing stale bad broken corrupt damage torn lost invalid differ incomplete \
@@ -41,20 +39,13 @@ const READ_COMMANDS: &[&str] = &[
 /// refuses one whose journal has records.
 const REPAIR_COMMANDS: &[&str] = &["index rebuild", "repair"];
 
-fn run_dump_in(scratch: &ScratchDir, words: &str) -> RunOutput {
-    let output =
-        dump_command().current_dir(scratch.path()).args(words.split(' ')).output().unwrap();
-    let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-    RunOutput { exit_code: output.status.code(), out, err }
-}
-
 /// Runs the commands on `dir`, and asserts that each succeeds, prints none of the
 /// `WORDS_THAT_INDICATE_A_PROBLEM`, and prints no table wider than 120 columns.
 fn assert_no_problem_reported(state: &str, scratch: &ScratchDir, commands: &[&str], dir: &str) {
     let mut faults = Vec::new();
     for command in commands {
         let RunOutput { exit_code: code, mut out, err } =
-            run_dump_in(scratch, &format!("{command} {dir}"));
+            run_in(scratch, &format!("{command} {dir}"));
         if command.starts_with("extract") {
             out.clear();
         }
@@ -73,7 +64,7 @@ fn assert_no_problem_reported(state: &str, scratch: &ScratchDir, commands: &[&st
 }
 
 fn open_engine(scratch: &ScratchDir, has_journal: bool) -> Engine {
-    let dir = scratch.path().join(DATA_DIR);
+    let dir = scratch.join(DATA_DIR);
     fs::create_dir_all(&dir).unwrap();
     // Disable periodic syncs, so that unsynced data stays unsynced while the commands run.
     let builder = Engine::builder(dir).shards(1).sync_interval(None).journal_bytes(256 << 10);
@@ -116,21 +107,18 @@ fn no_command_reports_a_problem_for_a_running_killed_or_closed_engine_or_its_bac
             create_topic(engine);
             append(engine, 3, 5, Ack::Durable);
             let client = engine.client();
-            let (.., group) = client.catalog().create_group(0, 0, "billing").wait().unwrap();
-            client
-                .store_offset(FIRST_PARTITION, ConsumerKey::group(group), 1, Ack::Durable)
-                .wait()
-                .unwrap();
+            client.catalog().create_group(0, 0, "billing").wait().unwrap();
+            store_group_offset(engine, 1);
         }),
     ];
     for (state, has_journal, prepare) in states {
         let scratch = ScratchDir::new();
         let engine = open_engine(&scratch, has_journal);
         prepare(&engine);
-        fs::create_dir(scratch.path().join("killed")).unwrap();
-        copy_consistent_snapshot(&scratch.path().join(DATA_DIR), &scratch.path().join("killed"));
+        fs::create_dir(scratch.join("killed")).unwrap();
+        copy_consistent_snapshot(&scratch.join(DATA_DIR), &scratch.join("killed"));
         assert_no_problem_reported(state, &scratch, READ_COMMANDS, DATA_DIR);
-        engine.client().backup(scratch.path().join("backup")).wait().unwrap();
+        engine.client().backup(scratch.join("backup")).wait().unwrap();
         engine.close_blocking().unwrap();
         for dir in ["killed", DATA_DIR, "backup"] {
             let repairs = if has_journal && dir == "killed" {
@@ -138,21 +126,13 @@ fn no_command_reports_a_problem_for_a_running_killed_or_closed_engine_or_its_bac
             } else {
                 REPAIR_COMMANDS
             };
-            assert_no_problem_reported(
-                state,
-                &scratch,
-                &[READ_COMMANDS, repairs, &["diff backup"]].concat(),
-                dir,
-            );
+            let commands = [READ_COMMANDS, repairs, &["diff backup"]].concat();
+            assert_no_problem_reported(state, &scratch, &commands, dir);
         }
         if has_journal {
             let diff = format!("diff killed/{PARTITION_DIR}");
-            assert_no_problem_reported(
-                state,
-                &scratch,
-                &[&diff, "hex --offset 0"],
-                &format!("{DATA_DIR}/{PARTITION_DIR}"),
-            );
+            let dir = format!("{DATA_DIR}/{PARTITION_DIR}");
+            assert_no_problem_reported(state, &scratch, &[&diff, "hex --offset 0"], &dir);
         }
     }
 }
@@ -167,19 +147,13 @@ fn no_command_reports_a_problem_for_the_directories_of_earlier_releases() {
         ("cluster", "broker", "format-5"),
         ("trimmed cluster", "broker", "format-6"),
     ] {
-        let scratch = ScratchDir::new();
-        let file = format!("../{crate_name}/tests/fixtures/{name}.tar.gz");
-        archive::extract(&Path::new(env!("CARGO_MANIFEST_DIR")).join(file), scratch.path());
+        let scratch = unpack_fixture(crate_name, name);
         for dir in ["closed", "killed"] {
             let has_records = (state, dir) == ("journaled", "killed");
             let repairs = if has_records { &REPAIR_COMMANDS[..1] } else { REPAIR_COMMANDS };
             let diff = format!("diff {dir}");
-            assert_no_problem_reported(
-                state,
-                &scratch,
-                &[READ_COMMANDS, repairs, &[&diff]].concat(),
-                dir,
-            );
+            let commands = [READ_COMMANDS, repairs, &[&diff]].concat();
+            assert_no_problem_reported(state, &scratch, &commands, dir);
             if crate_name == "tier" {
                 let commands = ["bucket", "bucket --verify --segments"];
                 assert_no_problem_reported(state, &scratch, &commands, &format!("{dir}-bucket"));
@@ -206,13 +180,12 @@ fn segments_that_retention_is_deleting_are_not_a_loss() {
     let scratch = ScratchDir::new();
     let engine = open_engine(&scratch, false);
     write_three_segments(&engine);
-    let oldest = scratch.path().join(DATA_DIR).join(PARTITION_DIR).join(segment_file_name(0));
+    let oldest = scratch.join(DATA_DIR).join(PARTITION_DIR).join(segment_file_name(0));
     let bytes = fs::read(&oldest).unwrap();
     engine.client().delete_segments(FIRST_PARTITION, 2).wait().unwrap();
     engine.close_blocking().unwrap();
     fs::write(oldest, bytes).unwrap();
-    let document =
-        run_dump_in(&scratch, &format!("verify --json {DATA_DIR}")).expect_exit(0).json();
+    let document = run_in(&scratch, &format!("verify --json {DATA_DIR}")).expect_exit(0).json();
     assert_eq!(document["partitions"][0]["holes"], serde_json::json!([]));
     assert_no_problem_reported("being trimmed", &scratch, &["ls", "index check"], DATA_DIR);
 }
@@ -224,18 +197,13 @@ fn a_consumer_offset_beyond_the_log_is_reported_unless_the_log_is_locked() {
     let engine = open_engine(&scratch, false);
     create_topic(&engine);
     append(&engine, 1, 5, Ack::Durable);
-    let dir = scratch.path().join(DATA_DIR).join(PARTITION_DIR);
-    copy_consistent_snapshot(&dir, copy.path());
+    let dir = scratch.join(DATA_DIR).join(PARTITION_DIR);
+    copy_consistent_snapshot(&dir, &copy);
     append(&engine, 1, 5, Ack::Durable);
-    engine
-        .client()
-        .store_offset(FIRST_PARTITION, ConsumerKey::group(0), 1, Ack::Durable)
-        .wait()
-        .unwrap();
+    store_group_offset(&engine, 1);
     copy.write_file("consumer_offsets", &fs::read(dir.join("consumer_offsets")).unwrap());
-    assert!(run_dump_in(&copy, "verify .").out.contains("finding: consumer offset 1 is stored"));
-    let log = fs::File::open(copy.path().join(segment_file_name(0))).unwrap();
-    log.lock().unwrap();
+    assert!(run_in(&copy, "verify .").out.contains("finding: consumer offset 1 is stored"));
+    let _log = lock(&copy.join(segment_file_name(0)));
     assert_no_problem_reported("in use", &copy, &["verify"], ".");
 }
 
@@ -245,8 +213,7 @@ fn only_the_active_segments_index_may_be_absent_or_short() {
     let engine = open_engine(&scratch, false);
     write_three_segments(&engine);
     engine.close_blocking().unwrap();
-    let run =
-        |command: &str| run_dump_in(&scratch, &format!("{command} {DATA_DIR}/{PARTITION_DIR}"));
+    let run = |command: &str| run_in(&scratch, &format!("{command} {DATA_DIR}/{PARTITION_DIR}"));
     for (base, content, word, in_json) in [
         (4, None, "pending", "missing"),
         (4, Some(&[][..]), "pending", "stale"),
@@ -255,7 +222,7 @@ fn only_the_active_segments_index_may_be_absent_or_short() {
         (2, None, "missing", "missing"),
         (2, Some(&[]), "stale", "stale"),
     ] {
-        let path = scratch.path().join(DATA_DIR).join(PARTITION_DIR).join(index_file_name(base));
+        let path = scratch.join(DATA_DIR).join(PARTITION_DIR).join(index_file_name(base));
         let intact = fs::read(&path).unwrap();
         content.map_or_else(|| fs::remove_file(&path), |it| fs::write(&path, it)).unwrap();
         let code = i32::from(word != "pending");
@@ -282,13 +249,13 @@ fn diff_distinguishes_retention_and_new_messages_from_a_loss() {
     let scratch = ScratchDir::new();
     let engine = open_engine(&scratch, false);
     write_three_segments(&engine);
-    engine.client().backup(scratch.path().join("backup")).wait().unwrap();
+    engine.client().backup(scratch.join("backup")).wait().unwrap();
     engine.client().delete_segments(FIRST_PARTITION, 1).wait().unwrap();
     append(&engine, 2, 5, Ack::Durable);
     engine.close_blocking().unwrap();
     let levels = ["", PARTITION_DIR].map(|dir| format!("{DATA_DIR}/{dir} backup/{dir}"));
     for paths in &levels {
-        let output = run_dump_in(&scratch, &format!("diff {paths}")).expect_exit(1);
+        let output = run_in(&scratch, &format!("diff {paths}")).expect_exit(1);
         let lines: Vec<_> = output.out.lines().collect();
         assert!(
             lines[0].ends_with("0 to 1 are only in B (A no longer retains them)"),
@@ -298,16 +265,16 @@ fn diff_distinguishes_retention_and_new_messages_from_a_loss() {
         assert!(lines[2].starts_with("all 3 compared messages match"), "{output:?}");
         assert!(output.err.contains("not compared: names, settings, users"), "{output:?}");
         assert_no_problem_reported("trimmed", &scratch, &["diff --shared"], paths);
-        let document = run_dump_in(&scratch, &format!("diff --json {paths}")).json();
+        let document = run_in(&scratch, &format!("diff --json {paths}")).json();
         assert_matches_schema(&document, "diff");
         assert!(document["equal"] == false && document["shared_equal"] == true, "{document}");
     }
     for (dir, base) in [(DATA_DIR, 2), (DATA_DIR, 4), ("backup", 4)] {
-        let log = scratch.path().join(dir).join(PARTITION_DIR).join(segment_file_name(base));
-        let aside = scratch.path().join("aside");
+        let log = scratch.join(dir).join(PARTITION_DIR).join(segment_file_name(base));
+        let aside = scratch.join("aside");
         fs::rename(&log, &aside).unwrap();
         for paths in &levels {
-            let output = run_dump_in(&scratch, &format!("diff --shared {paths}")).expect_exit(1);
+            let output = run_in(&scratch, &format!("diff --shared {paths}")).expect_exit(1);
             assert!(
                 output.out.contains("logs differ") && output.err.contains("missing"),
                 "{output:?}"
@@ -317,14 +284,14 @@ fn diff_distinguishes_retention_and_new_messages_from_a_loss() {
     }
     // Without the manifest, a trimmed log cannot be distinguished from one that has lost its first
     // segment.
-    let dir = scratch.path().join(DATA_DIR).join(PARTITION_DIR);
+    let dir = scratch.join(DATA_DIR).join(PARTITION_DIR);
     fs::remove_file(dir.join("manifest")).unwrap();
     for paths in &levels {
-        let output = run_dump_in(&scratch, &format!("diff --shared {paths}")).expect_exit(1);
+        let output = run_in(&scratch, &format!("diff --shared {paths}")).expect_exit(1);
         assert!(output.out.contains("0 to 1 are only in B\n"), "{output:?}");
     }
     fs::remove_dir_all(dir).unwrap();
-    let output = run_dump_in(&scratch, &format!("diff --shared {DATA_DIR} backup")).expect_exit(1);
+    let output = run_in(&scratch, &format!("diff --shared {DATA_DIR} backup")).expect_exit(1);
     assert!(output.out.contains("(A has no such partition)"), "{output:?}");
 }
 
@@ -333,6 +300,6 @@ fn diff_reports_offsets_at_which_two_logs_hold_different_messages() {
     let scratch = ScratchDir::new();
     Segment::new(0, 0, &[2, 2]).write(&scratch, "a");
     Segment::new(0, 2, &[3]).write(&scratch, "b");
-    let out = run_dump_in(&scratch, "diff --shared a b").expect_exit(1).out;
+    let out = run_in(&scratch, "diff --shared a b").expect_exit(1).out;
     assert!(out.contains("offsets 2 to 3 differ") && !out.contains("base_offset"), "{out}");
 }

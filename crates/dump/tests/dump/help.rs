@@ -109,7 +109,7 @@ fn bash_completes_the_values_of_options_and_file_names_only_for_paths() {
             format!("{call}; _corelog_dump corelog-dump '' {option}; echo ${{COMPREPLY[*]}}");
         scratch.write_file("file", (script.clone() + &call).as_bytes());
         let mut bash = std::process::Command::new("bash");
-        let output = bash.arg("file").current_dir(scratch.path()).output().unwrap();
+        let output = bash.arg("file").current_dir(&*scratch).output().unwrap();
         assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), values, "{option}: {output:?}");
     }
 }

@@ -1,7 +1,6 @@
 //! `corelog-dump hex`: the requested message is found whether intact or damaged, and invalid fields
 //! are marked.
 
-use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 use std::process::Stdio;
@@ -9,11 +8,11 @@ use std::process::Stdio;
 use serde_json::Value;
 
 use crate::support::{
-    RunOutput, ScratchDir, Segment, dump, dump_command, iggy_fixture_partition, with_path,
+    RunOutput, ScratchDir, Segment, command_on, iggy_fixture_partition, run, set_len,
 };
 
-fn run_hex(args: &[&str], path: &Path) -> RunOutput {
-    dump(with_path(&[&["hex"], args].concat(), path))
+fn run_hex(flags: &str, path: &Path, code: i32) -> RunOutput {
+    run(&format!("hex {flags}"), path, code)
 }
 
 pub(crate) fn fields_named<'a>(document: &'a Value, name: &str) -> Vec<&'a Value> {
@@ -24,11 +23,10 @@ pub(crate) fn fields_named<'a>(document: &'a Value, name: &str) -> Vec<&'a Value
 #[test]
 fn a_message_is_found_by_offset_or_by_byte_position() {
     let real = iggy_fixture_partition();
-    let shown = dump(with_path(&["show", "--messages", "--ndjson", "--offset", "23"], &real));
-    let message = shown.expect_exit(0).json_lines().remove(0);
-    for all in [&[][..], &["--all"]] {
-        let args = [&["--json", "--offset", "23"], all].concat();
-        let document = run_hex(&args, &real).expect_exit(0).json();
+    let shown = run("show --messages --ndjson --offset 23", &real, 0);
+    let message = shown.json_lines().remove(0);
+    for all in ["", "--all"] {
+        let document = run_hex(&format!("--json --offset 23 {all}"), &real, 0).json();
         assert_eq!(document["schema"], 1);
         assert_eq!(document["position"], message["batch_position"]);
         let ids: Vec<&str> = fields_named(&document, "id")
@@ -45,9 +43,9 @@ fn a_message_is_found_by_offset_or_by_byte_position() {
         );
     }
     // The position of a byte in its payload finds the same message.
-    let document = run_hex(&["--json", "--offset", "23"], &real).expect_exit(0).json();
+    let document = run_hex("--json --offset 23", &real, 0).json();
     let at = fields_named(&document, "payload")[0]["position"].as_u64().expect("a number") + 1;
-    let by_byte = run_hex(&["--json", "--at", &at.to_string()], &real).expect_exit(0);
+    let by_byte = run_hex(&format!("--json --at {at}"), &real, 0);
     assert_eq!(by_byte.json(), document);
 }
 
@@ -60,8 +58,8 @@ fn the_hex_dump_of_a_damaged_batch_marks_the_invalid_field() {
         let mut segment = good.clone();
         change(&mut segment.bytes[second.clone()]);
         let path = segment.write(&scratch, "partitions/3");
-        for args in [["--json", "--offset", "102"], ["--json", "--at", &second.start.to_string()]] {
-            let output = run_hex(&args, &path).expect_exit(1);
+        for flag in ["--offset 102", &format!("--at {}", second.start)] {
+            let output = run_hex(&format!("--json {flag}"), &path, 1);
             assert!(output.err.contains("damage at"), "{output:?}");
             let document = output.json();
             assert_eq!(document["position"], second.start as u64);
@@ -89,13 +87,13 @@ fn the_hex_dump_of_a_damaged_batch_marks_the_invalid_field() {
     let other = crate::support::batch(9, 102, 1, &[b"x".to_vec()]);
     drop(misplaced.bytes.splice(second.clone(), other));
     let path = misplaced.write(&scratch, "partitions/3");
-    let document = run_hex(&["--json", "--offset", "102"], &path).expect_exit(1).json();
+    let document = run_hex("--json --offset 102", &path, 1).json();
     let wrong = fields_named(&document, "partition_id")[0]["wrong"].as_str().expect("marked");
     assert!(wrong.contains("expected 3, found 9"), "{wrong}");
     assert_marked(&|batch| batch.fill(0xA5), "batch_length");
     // The text output marks damage with carets, even without colours.
-    let text = run_hex(&["--at", &second.start.to_string()], &scratch.path().join("partitions/3"));
-    assert!(text.expect_exit(1).out.contains("^^ ^^ ^^ ^^ ^^ ^^ ^^ ^^"));
+    let text = run_hex(&format!("--at {}", second.start), &scratch.join("partitions/3"), 1);
+    assert!(text.out.contains("^^ ^^ ^^ ^^ ^^ ^^ ^^ ^^"));
 }
 
 /// The requested batch is located through the lengths in the headers of the damaged batches before
@@ -113,7 +111,7 @@ fn the_requested_batch_is_shown_among_several_damaged_ones() {
         let by_offset = offsets.map(|offset| ["--offset".to_string(), offset.to_string()]);
         let by_byte = [batch.start, batch.end - 1].map(|at| ["--at".to_string(), at.to_string()]);
         for [flag, value] in by_offset.into_iter().chain(by_byte) {
-            let output = run_hex(&["--json", &flag, &value], &path).expect_exit(1);
+            let output = run_hex(&format!("--json {flag} {value}"), &path, 1);
             assert!(output.err.contains(&format!("damage at {}", batches[1].start)), "{output:?}");
             let document = output.json();
             assert_eq!(document["position"], batch.start as u64, "{flag} {value}");
@@ -129,21 +127,16 @@ fn a_missing_out_of_range_or_ambiguous_offset_or_position_argument_is_an_error()
     let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2, 2]);
     let path = segment.write(&scratch, "p");
-    for args in [["--offset", "4"], ["--at", "1000000"]] {
-        let output = run_hex(&args, &path).expect_exit(2);
-        assert!(output.out.is_empty() && output.err.contains(args[1]), "{output:?}");
+    for (flag, value) in [("--offset", "4"), ("--at", "1000000")] {
+        let output = run_hex(&format!("{flag} {value}"), &path, 2);
+        assert!(output.out.is_empty() && output.err.contains(value), "{output:?}");
     }
     // With two segments, a byte position is ambiguous.
     Segment::new(0, 4, &[1]).write(&scratch, "p");
-    assert!(
-        run_hex(&["--at", "0"], &scratch.path().join("p"))
-            .expect_exit(2)
-            .err
-            .contains("a single segment file")
-    );
-    run_hex(&["--offset", "4"], &scratch.path().join("p")).expect_exit(0);
-    for args in [&[][..], &["--offset", "1", "--at", "1"]] {
-        assert!(run_hex(args, &path).expect_exit(2).err.contains("--offset"));
+    assert!(run_hex("--at 0", &scratch.join("p"), 2).err.contains("a single segment file"));
+    run_hex("--offset 4", &scratch.join("p"), 0);
+    for args in ["", "--offset 1 --at 1"] {
+        assert!(run_hex(args, &path, 2).err.contains("--offset"));
     }
 }
 
@@ -152,7 +145,7 @@ fn index_entries_and_manifest_slots_are_annotated() {
     let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2, 2, 2]);
     let index = segment.write(&scratch, "p").with_extension("index");
-    let document = run_hex(&["--json", "--at", "47"], &index).expect_exit(0).json();
+    let document = run_hex("--json --at 47", &index, 0).json();
     assert_eq!(document["position"], 24);
     assert_eq!(fields_named(&document, "base_offset")[0]["value"], "2");
     assert_eq!(
@@ -160,9 +153,9 @@ fn index_entries_and_manifest_slots_are_annotated() {
         segment.batch_ranges[1].start.to_string()
     );
     let manifest = scratch.write_file("p/manifest", &segment.manifest_with_mark_at(77));
-    let document = run_hex(&["--json", "--at", "0"], &manifest).expect_exit(0).json();
+    let document = run_hex("--json --at 0", &manifest, 0).json();
     assert_eq!(fields_named(&document, "mark_position")[0]["value"], "77");
-    run_hex(&["--at", "9999"], &manifest).expect_exit(2);
+    run_hex("--at 9999", &manifest, 2);
 }
 
 /// The batch is read before it is printed, so truncating the file meanwhile causes neither zeros in
@@ -173,10 +166,8 @@ fn truncation_during_printing_does_not_change_the_output() {
     let mut segment = Segment::new(0, 0, &[]);
     segment.push_batch(0, &[vec![0xA7; 400_000], vec![0xB8; 400_000]]);
     let path = segment.write(&scratch, "p");
-    let args = ["--all", "--offset", "1"];
-    let undisturbed = run_hex(&args, &path).expect_exit(0);
-    let mut child = dump_command()
-        .args(with_path(&[&["hex"], &args[..]].concat(), &path))
+    let undisturbed = run("hex --all --offset 1", &path, 0);
+    let mut child = command_on("hex --all --offset 1", &path)
         .stdout(Stdio::piped())
         .spawn()
         .expect("it starts");
@@ -185,7 +176,7 @@ fn truncation_during_printing_does_not_change_the_output() {
     // batch.
     let mut text = vec![0; 1000];
     out.read_exact(&mut text).expect("it prints");
-    File::options().write(true).open(&path).and_then(|file| file.set_len(0)).expect("truncated");
+    set_len(&path, 0);
     out.read_to_end(&mut text).expect("it goes on");
     assert_eq!(child.wait().expect("it ends").code(), Some(0));
     assert!(text == undisturbed.out.as_bytes(), "{} bytes", text.len());

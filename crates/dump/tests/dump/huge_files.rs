@@ -5,25 +5,25 @@ use std::io::Read;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::support::{RunOutput, ScratchDir, Segment, dump, dump_command, with_path};
+use crate::support::{RunOutput, ScratchDir, Segment, command_on, diff, run, set_len};
 
 /// Commands that cover every way of reading a file.
-const COMMANDS: [&[&str]; 9] = [
-    &["ls", "--json"],
-    &["show", "--messages", "--ndjson"],
-    &["show", "--reverse"],
-    &["show", "--offset", "3"],
-    &["stats"],
-    &["extract"],
-    &["hex", "--offset", "3"],
-    &["hex", "--at", "100"],
-    &["verify"],
+const COMMANDS: [&str; 9] = [
+    "ls --json",
+    "show --messages --ndjson",
+    "show --reverse",
+    "show --offset 3",
+    "stats",
+    "extract",
+    "hex --offset 3",
+    "hex --at 100",
+    "verify",
 ];
 
 /// Runs the program after the shell commands in `setup`, and asserts that it did not read the hole.
 /// Reading a tebibyte would show up in the bytes read or, with mmap, as over 500,000 page faults
 /// even with huge pages.
-fn run_and_assert_holes_not_read(setup: &str, args: &[&str], path: &Path) -> RunOutput {
+fn run_and_assert_holes_not_read(setup: &str, args: &str, path: &Path) -> RunOutput {
     // The shell's counters include those of the children that it has waited for.
     let script = format!(
         "({setup} exec \"$@\"); code=$?
@@ -33,15 +33,11 @@ fn run_and_assert_holes_not_read(setup: &str, args: &[&str], path: &Path) -> Run
     );
     let output = Command::new("sh")
         .args(["-c", &script, "sh", env!("CARGO_BIN_EXE_corelog-dump")])
-        .args(with_path(args, path))
+        .args(args.split_whitespace())
+        .arg(path)
         .output()
         .expect("it runs");
-    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    let run_output = RunOutput {
-        exit_code: output.status.code(),
-        out: text(&output.stdout),
-        err: text(&output.stderr),
-    };
+    let run_output = RunOutput::from(output);
     let mut counts =
         run_output.err.lines().rev().map(|line| line.parse::<u64>().expect(&run_output.err));
     let faults = counts.next().expect("faults");
@@ -54,19 +50,17 @@ fn run_and_assert_holes_not_read(setup: &str, args: &[&str], path: &Path) -> Run
 fn a_trailing_hole_of_a_tebibyte_is_not_read() {
     let scratch = ScratchDir::new();
     let path = Segment::new(0, 0, &[2, 2]).write(&scratch, "p");
-    File::options().write(true).open(&path).and_then(|f| f.set_len(1 << 40)).expect("sparse");
+    set_len(&path, 1 << 40);
     for command in COMMANDS {
-        for flags in [&[][..], &["--no-mmap"], &["--direct"]] {
+        for flags in ["", "--no-mmap", "--direct"] {
             // A mapping needs a tebibyte of address space, so the limit applies only without mmap.
             let setup = if flags.is_empty() { "" } else { "ulimit -v 65536 &&" };
-            let output = run_and_assert_holes_not_read(setup, &[command, flags].concat(), &path);
+            let output = run_and_assert_holes_not_read(setup, &format!("{command} {flags}"), &path);
             assert_eq!(output.exit_code, Some(0), "{command:?} {flags:?}: {output:?}");
             assert!(!output.out.is_empty());
         }
     }
-    let diff =
-        dump([std::ffi::OsStr::new("diff"), path.as_os_str(), path.as_os_str()]).expect_exit(0);
-    assert!(diff.out.starts_with("identical"));
+    assert!(diff("", &path, &path, 0).out.starts_with("identical"));
 }
 
 /// The search for a valid batch after the garbage must not scan the whole tebibyte.
@@ -74,15 +68,11 @@ fn a_trailing_hole_of_a_tebibyte_is_not_read() {
 fn garbage_before_a_tebibyte_hole_is_reported_as_damage() {
     let scratch = ScratchDir::new();
     let path = scratch.write_file("00000000000000000000.log", &[0xA5; 5000]);
-    File::options().write(true).open(&path).and_then(|f| f.set_len(1 << 40)).expect("sparse");
+    set_len(&path, 1 << 40);
     for command in COMMANDS {
-        let output = dump(with_path(command, &path));
-        assert_eq!(output.exit_code, Some(1), "{command:?}: {output:?}");
-        assert!(!output.err.contains("panicked"));
+        run(command, &path, 1);
     }
-    let diff =
-        dump([std::ffi::OsStr::new("diff"), path.as_os_str(), path.as_os_str()]).expect_exit(0);
-    assert!(diff.out.starts_with("identical"));
+    assert!(diff("", &path, &path, 0).out.starts_with("identical"));
 }
 
 /// The hole itself must not be read.
@@ -103,7 +93,7 @@ fn a_batch_after_a_huge_hole_is_found() {
             "{command:?}: {output:?}"
         );
     }
-    let output = dump(with_path(&["show", "--ndjson"], &path)).expect_exit(1);
+    let output = run("show --ndjson", &path, 1);
     assert_eq!(output.json_lines().len(), 3, "{output:?}");
 }
 
@@ -115,12 +105,9 @@ fn a_file_truncated_mid_read_is_an_error_with_mmap_and_reported_as_damage_withou
     while segment.bytes.len() < 8 << 20 {
         segment.push_batch(0, &vec![vec![b'x'; 100]; 10]);
     }
-    for flags in [&[][..], &["--no-mmap"], &["--direct"]] {
+    for flags in ["", "--no-mmap", "--direct"] {
         let path = segment.write(&scratch, "p");
-        let mut child = dump_command()
-            .args(["show", "--messages", "--ndjson"])
-            .args(flags)
-            .arg(&path)
+        let mut child = command_on(&format!("show --messages --ndjson {flags}"), &path)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
@@ -130,11 +117,7 @@ fn a_file_truncated_mid_read_is_an_error_with_mmap_and_reported_as_damage_withou
         // output.
         let mut front = [0; 1000];
         out.read_exact(&mut front).expect("lines");
-        File::options()
-            .write(true)
-            .open(&path)
-            .and_then(|f| f.set_len(3 << 20))
-            .expect("truncated");
+        set_len(&path, 3 << 20);
         let mut lines = front.to_vec();
         out.read_to_end(&mut lines).expect("lines");
         let output = child.wait_with_output().expect("it ends");
@@ -149,14 +132,8 @@ fn a_file_truncated_mid_read_is_an_error_with_mmap_and_reported_as_damage_withou
         assert_eq!(output.status.code(), Some(1), "{flags:?}: {err}");
         assert_eq!(err.matches("damage at").count(), 1, "{flags:?}: {err}");
         let whole = segment.batch_ranges.iter().filter(|batch| batch.end <= 3 << 20).count();
-        let offsets: Vec<u64> = String::from_utf8(lines)
-            .expect("UTF-8")
-            .lines()
-            .map(|line| {
-                serde_json::from_str::<serde_json::Value>(line).expect("JSON")["offset"].as_u64()
-            })
-            .map(|offset| offset.expect("a number"))
-            .collect();
+        let out = String::from_utf8(lines).expect("UTF-8");
+        let offsets = RunOutput { out, ..output.into() }.numbers("offset");
         assert!(offsets.iter().copied().eq(0..10 * whole as u64), "{flags:?}: {}", offsets.len());
     }
 }
@@ -166,8 +143,8 @@ fn output_is_the_same_with_and_without_o_direct() {
     let scratch = ScratchDir::new();
     let path = Segment::new(0, 0, &[2, 3, 4, 5]).write(&scratch, "p");
     for command in COMMANDS {
-        let plain = dump(with_path(command, &path)).expect_exit(0);
-        let direct = dump(with_path(&[command, &["--direct"]].concat(), &path)).expect_exit(0);
+        let plain = run(command, &path, 0);
+        let direct = run(&format!("{command} --direct"), &path, 0);
         assert_eq!(plain.out, direct.out, "{command:?}");
     }
 }

@@ -1,11 +1,9 @@
 //! Tests on an intact segment that an Iggy server wrote.
 
-use std::ffi::OsStr;
-
 use corelog_format::segment_file_name;
 use serde_json::json;
 
-use crate::support::{dump, iggy_fixture_partition, verify_single_segment};
+use crate::support::{iggy_fixture_partition, run, verify_single_segment};
 
 #[test]
 fn a_segment_written_by_iggy_verifies_as_clean() {
@@ -24,9 +22,7 @@ fn a_segment_written_by_iggy_verifies_as_clean() {
 
 #[test]
 fn ls_reports_the_offsets_and_counts_of_a_segment_written_by_iggy() {
-    let output =
-        dump([OsStr::new("ls"), OsStr::new("--wide"), iggy_fixture_partition().as_os_str()])
-            .expect_exit(0);
+    let output = run("ls --wide", &iggy_fixture_partition(), 0);
     let line = output.out.lines().nth(1).expect("a line below the title");
     let words: Vec<&str> = line.split_whitespace().collect();
     assert_eq!(words[..2], ["0", "1547"]);
@@ -40,17 +36,16 @@ fn ls_reports_the_offsets_and_counts_of_a_segment_written_by_iggy() {
 fn show_prints_every_batch_or_message_with_any_flags() {
     let partition = iggy_fixture_partition();
     for (flags, lines) in [
-        (&[][..], 20),
-        (&["--ndjson"][..], 20),
-        (&["--messages"][..], 1548),
-        (&["--messages", "--ndjson"][..], 1548),
-        (&["--no-mmap", "--messages"][..], 1548),
-        (&["--limit", "7"][..], 7),
-        (&["--messages", "--limit", "1002"][..], 1002),
-        (&["--limit", "0"][..], 0),
+        ("", 20),
+        ("--ndjson", 20),
+        ("--messages", 1548),
+        ("--messages --ndjson", 1548),
+        ("--no-mmap --messages", 1548),
+        ("--limit 7", 7),
+        ("--messages --limit 1002", 1002),
+        ("--limit 0", 0),
     ] {
-        let args = ["show"].iter().chain(flags).map(OsStr::new).chain([partition.as_os_str()]);
-        let output = dump(args).expect_exit(0);
+        let output = run(&format!("show {flags}"), &partition, 0);
         assert_eq!(output.out.lines().count(), lines, "{flags:?}");
         assert!(output.err.is_empty(), "{output:?}");
     }

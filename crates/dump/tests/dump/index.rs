@@ -4,7 +4,7 @@ use corelog_format::IndexEntry;
 
 use crate::schema::assert_matches_schema;
 use crate::support::{
-    ScratchDir, Segment, dump, iggy_fixture_log, iggy_fixture_partition, verify_single_segment,
+    ScratchDir, Segment, iggy_fixture_log, iggy_fixture_partition, run, verify_single_segment,
 };
 
 /// Returns the index state that `verify` and `ls` report for a log of `log_batches` batches (at
@@ -26,7 +26,7 @@ fn reported_index_state(log_batches: usize, index: Option<Vec<u8>>) -> String {
     assert_eq!(report["verdict"], "clean", "{report}");
     let state = report["index"].as_str().expect("a word");
     let state = if report["index_pending"] == true { "pending" } else { state }.to_string();
-    let output = dump(["ls", path.to_str().expect("UTF-8")]).expect_exit(0);
+    let output = run("ls", &path, 0);
     assert!(output.out.contains(&format!(" {state} ")), "{state}: {output:?}");
     state
 }
@@ -56,18 +56,12 @@ fn an_absent_or_outdated_index_is_reported_as_missing_pending_or_stale() {
     assert_eq!(reported_index_state(0, None), "pending");
     assert_eq!(reported_index_state(5, Some(Vec::new())), "stale");
     for cut in [1, 23, 25, 119] {
-        assert_eq!(
-            reported_index_state(5, Some(encode_entries(&all)[..cut].to_vec())),
-            "stale",
-            "{cut}"
-        );
+        let truncated = encode_entries(&all)[..cut].to_vec();
+        assert_eq!(reported_index_state(5, Some(truncated)), "stale", "{cut}");
     }
     for zeros in [24, 48, 1000] {
-        assert_eq!(
-            reported_index_state(5, Some([encode_entries(&all), vec![0; zeros]].concat())),
-            "stale",
-            "{zeros}"
-        );
+        let padded = [encode_entries(&all), vec![0; zeros]].concat();
+        assert_eq!(reported_index_state(5, Some(padded)), "stale", "{zeros}");
     }
     // The index is ahead of a log that has lost its last batches.
     assert_eq!(reported_index_state(3, Some(encode_entries(&all))), "stale");
@@ -134,18 +128,6 @@ fn the_index_of_a_damaged_log_is_checked_outside_the_damage() {
     assert_eq!(verify_single_segment(&segment.write(&scratch, "p"), 1)["index"], "stale");
 }
 
-#[test]
-fn a_directory_in_place_of_the_index_is_reported_as_unreadable() {
-    let scratch = ScratchDir::new();
-    let path = Segment::new(0, 0, &[2]).write(&scratch, "p");
-    let index = path.with_extension("index");
-    std::fs::remove_file(&index).expect("removed");
-    std::fs::create_dir(&index).expect("a directory");
-    let report = verify_single_segment(&path, 0);
-    assert_eq!(report["index"], "bad");
-    assert_eq!(report["findings"][0]["finding"], "index_unreadable");
-}
-
 /// The entries are printed even if `index check` would reject them.
 #[test]
 fn index_show_prints_the_entries_as_stored() {
@@ -156,8 +138,7 @@ fn index_show_prints_the_entries_as_stored() {
     let index = path.with_extension("index");
     let torn = [encode_entries(&segment.index), vec![1; 5]].concat();
     std::fs::write(&index, torn).expect("written");
-    let log = path.to_str().expect("UTF-8");
-    let output = dump(["index", "show", log]).expect_exit(0);
+    let output = run("index show", &path, 0);
     let lines: Vec<&str> = output.out.lines().collect();
     let [first, second] = lines[..] else { panic!("{output:?}") };
     assert!(first.starts_with("@0 offset 0 time 20"), "{first}");
@@ -166,7 +147,7 @@ fn index_show_prints_the_entries_as_stored() {
         "{output:?}"
     );
     assert!(output.err.contains("incomplete entry of 5 bytes"), "{output:?}");
-    let lines = dump(["index", "show", "--ndjson", log]).expect_exit(0).json_lines();
+    let lines = run("index show --ndjson", &path, 0).json_lines();
     for (line, entry) in lines.iter().zip(&segment.index) {
         assert_matches_schema(line, "index-entry");
         assert_eq!(line["base_offset"], entry.base_offset);
@@ -175,6 +156,6 @@ fn index_show_prints_the_entries_as_stored() {
     }
     assert_eq!(lines.len(), 2);
     std::fs::remove_file(&index).expect("removed");
-    let output = dump(["index", "show", log]).expect_exit(0);
+    let output = run("index show", &path, 0);
     assert!(output.out.is_empty() && output.err.contains(".index: missing"), "{output:?}");
 }

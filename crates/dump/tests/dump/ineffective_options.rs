@@ -1,12 +1,11 @@
 //! An option that has no effect causes a warning, and changes neither the output nor the exit code.
 
-use crate::names::{populated_engine, run_dump_on};
-use crate::support::{ScratchDir, Segment, dump, dump_with_input, with_path};
+use crate::engine::populated_dir;
+use crate::support::{ScratchDir, Segment, dump, dump_with_input, run};
 
 #[test]
 fn an_option_without_effect_causes_a_warning_with_advice() {
-    let (data, engine) = populated_engine(true);
-    engine.close_blocking().unwrap();
+    let data = populated_dir(true);
     for (command, option, advice) in [
         ("extract", "--payload text", "--format ndjson"),
         ("extract --format ndjson", "--framing length", "--pipe"),
@@ -22,8 +21,8 @@ fn an_option_without_effect_causes_a_warning_with_advice() {
         ("index check", "--color always", "omit"),
         ("repair", "--direct", "verify --direct"),
     ] {
-        let plain = run_dump_on(&data, command).expect_exit(0);
-        let output = run_dump_on(&data, &format!("{command} {option}")).expect_exit(0);
+        let plain = run(command, &data, 0);
+        let output = run(&format!("{command} {option}"), &data, 0);
         let warning = format!("warning: {} ", option.split(' ').next().unwrap());
         let line = output.err.lines().find(|line| line.contains(&warning));
         assert!(
@@ -41,7 +40,7 @@ fn an_option_without_effect_causes_a_warning_with_advice() {
         "show -i --not-grep x --wide --color always --direct",
         "verify --json --color never --no-mmap",
     ] {
-        assert_eq!(run_dump_on(&data, command).expect_exit(0).err, "", "{command}");
+        assert_eq!(run(command, &data, 0).err, "", "{command}");
     }
     assert!(dump(["--direct", "schema", "ls"]).expect_exit(0).err.contains("warning: --direct"));
     let piped = dump_with_input(["show", "--direct", "-"], &Segment::new(0, 0, &[1]).bytes);
@@ -52,9 +51,7 @@ fn an_option_without_effect_causes_a_warning_with_advice() {
 fn extract_reports_options_that_its_format_cannot_honour() {
     let scratch = ScratchDir::new();
     let log = Segment::new(0, 0, &[3, 3]).write(&scratch, "p");
-    let err =
-        |flags: &[&str]| dump(with_path(&[&["extract"], flags].concat(), &log)).expect_exit(0).err;
-    assert_eq!(err(&["--offset", "1..4"]), "");
-    let dir = scratch.path().to_str().unwrap();
-    assert!(err(&["--format", "ndjson", "-o", dir]).contains("pass a file name"));
+    assert_eq!(run("extract --offset 1..4", &log, 0).err, "");
+    let words = format!("extract --format ndjson -o {}", scratch.display());
+    assert!(run(&words, &log, 0).err.contains("pass a file name"));
 }

@@ -3,13 +3,14 @@
 
 use std::fs;
 use std::io::Write;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use crate::schema::assert_matches_schema;
-use crate::support::{ScratchDir, Segment, dump, dump_command, dump_with_input, with_path};
+use crate::schema::run_json;
+use crate::support::{ScratchDir, Segment, dump, dump_command, dump_with_input, run};
 
 pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
@@ -26,25 +27,26 @@ fn plain_gzipped_and_piped_segments_give_the_same_output() {
     let (front, back) = segment.bytes.split_at(700);
     let forms = [segment.bytes.clone(), gzip(&segment.bytes), [gzip(front), gzip(back)].concat()];
     let plain = scratch.write_file("plain.log", &segment.bytes);
+    let diff = format!("diff {}", plain.display());
     for args in [
-        &["show", "--messages", "--reverse"][..],
-        &["ls", "--json"],
-        &["verify", "--direct"],
-        &["stats", "--json"],
-        &["hex", "--offset", "7"],
-        &["extract"],
-        &["diff", plain.to_str().unwrap()],
+        "show --messages --reverse",
+        "ls --json",
+        "verify --direct",
+        "stats --json",
+        "hex --offset 7",
+        "extract",
+        &diff,
     ] {
-        let expected = dump(with_path(args, &plain)).expect_exit(0).stdout_without_line_wraps();
+        let expected = run(args, &plain, 0).stdout_without_line_wraps();
         let expected = |name: &str| expected.replace(plain.to_str().unwrap(), name);
         for bytes in &forms {
             let path = scratch.write_file("any name", bytes);
             assert_eq!(
-                dump(with_path(args, &path)).expect_exit(0).stdout_without_line_wraps(),
+                run(args, &path, 0).stdout_without_line_wraps(),
                 expected(path.to_str().unwrap())
             );
             for name in ["-", "/dev/stdin"] {
-                let output = dump_with_input([args, &[name]].concat(), bytes).expect_exit(0);
+                let output = dump_with_input(args.split(' ').chain([name]), bytes).expect_exit(0);
                 assert_eq!(output.stdout_without_line_wraps(), expected(name), "{args:?}");
             }
         }
@@ -57,18 +59,12 @@ fn quarantined_files_can_be_read() {
     let mut segment = Segment::new(0, 0, &[2, 3, 1]);
     segment.bytes[..300].fill(0xA5);
     segment.write(&scratch, "p");
-    dump(with_path(&["repair", "--apply"], &scratch.path().join("p"))).expect_exit(0);
-    let kept = |kind| scratch.path().join(format!("p/quarantine/{:020}.{kind}.0", 0));
+    run("repair --apply", &scratch.join("p"), 0);
+    let kept = |kind| scratch.join(format!("p/quarantine/{:020}.{kind}.0", 0));
     for path in [kept("log"), scratch.write_file("renamed", &segment.bytes)] {
-        assert_eq!(
-            dump(with_path(&["show", "--ndjson"], &path)).expect_exit(1).json_lines().len(),
-            2
-        );
+        assert_eq!(run("show --ndjson", &path, 1).json_lines().len(), 2);
     }
-    assert_eq!(
-        dump(with_path(&["index", "show"], &kept("index"))).expect_exit(0).out.lines().count(),
-        3
-    );
+    assert_eq!(run("index show", &kept("index"), 0).out.lines().count(), 3);
 }
 
 #[test]
@@ -85,7 +81,7 @@ fn text_archives_and_other_formats_are_refused_with_a_reason() {
         ("a.tgz", &gzip(&tar), "tar archive"),
         ("entries", &Segment::new(0, 0, &[1, 1]).index_bytes(), "index show"),
     ] {
-        let output = dump(with_path(&["verify"], &scratch.write_file(name, bytes))).expect_exit(2);
+        let output = run("verify", &scratch.write_file(name, bytes), 2);
         assert!(output.err.contains("not a segment: ") && output.err.contains(cause), "{output:?}");
         assert_eq!(output.out, "");
     }
@@ -121,18 +117,17 @@ fn unusable_pipes_and_compressed_inputs_report_the_cause() {
     let scratch = ScratchDir::new();
     let bytes = Segment::new(0, 0, &[2]).bytes;
     let packed = scratch.write_file("00000000000000000000.log", &gzip(&bytes));
-    for args in [&["repair", "--apply"][..], &["index", "rebuild", "--apply"], &["follow"]] {
-        assert!(dump(with_path(args, &packed)).expect_exit(2).err.contains("compressed"));
-        assert!(dump([args, &["-"]].concat()).expect_exit(2).err.contains("standard input"));
+    for args in ["repair --apply", "index rebuild --apply", "follow"] {
+        assert!(run(args, &packed, 2).err.contains("compressed"));
+        assert!(run(args, Path::new("-"), 2).err.contains("standard input"));
     }
     assert!(dump_with_input(["diff", "-", "-"], &bytes).expect_exit(2).err.contains("only once"));
     assert!(dump(["verify", "-"]).expect_exit(0).err.contains("empty"));
-    let output =
-        dump_command().arg("ls").arg(&packed).env("TMPDIR", scratch.path().join("no")).output();
+    let output = dump_command().arg("ls").arg(&packed).env("TMPDIR", scratch.join("no")).output();
     assert!(String::from_utf8_lossy(&output.unwrap().stderr).contains("set TMPDIR"));
-    let fifo = scratch.path().join("fifo");
+    let fifo = scratch.join("fifo");
     assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
-    assert!(dump(with_path(&["ls"], &fifo)).expect_exit(2).err.contains("nothing writes"));
+    assert!(run("ls", &fifo, 2).err.contains("nothing writes"));
 }
 
 #[test]
@@ -141,14 +136,13 @@ fn index_commands_accept_an_index_file() {
     let segment = Segment::new(0, 0, &[2, 3, 1]);
     let log = segment.write(&scratch, "p");
     let index = log.with_extension("index");
-    assert!(dump(with_path(&["index", "check"], &index)).expect_exit(0).out.starts_with("ok"));
-    let expected = dump(with_path(&["index", "show"], &log)).expect_exit(0).out;
+    assert!(run("index check", &index, 0).out.starts_with("ok"));
+    let expected = run("index show", &log, 0).out;
     fs::remove_file(log).unwrap();
-    assert_eq!(dump(with_path(&["index", "show"], &index)).expect_exit(0).out, expected);
+    assert_eq!(run("index show", &index, 0).out, expected);
     let piped = dump_with_input(["index", "show", "-"], &gzip(&segment.index_bytes()));
     assert_eq!(piped.expect_exit(0).out, expected);
-    let document = dump(with_path(&["index", "show", "--json"], &index)).expect_exit(0).json();
-    assert_matches_schema(&document, "index-show");
+    let document = run_json("index show", &index, 0);
     assert_eq!(document["entries"][2]["base_offset"], 5);
 }
 
@@ -158,7 +152,7 @@ fn extract_writes_to_standard_output_if_the_output_path_is_a_dash() {
     let segment = Segment::new(0, 0, &[2, 3]);
     let log = segment.write(&scratch, "p");
     let mut command = dump_command();
-    command.args(["extract", "-o", "-"]).arg(log).current_dir(scratch.path());
+    command.args(["extract", "-o", "-"]).arg(log).current_dir(&*scratch);
     assert_eq!(command.output().unwrap().stdout, segment.bytes);
-    assert!(!scratch.path().join("-").exists());
+    assert!(!scratch.join("-").exists());
 }

@@ -1,59 +1,32 @@
 //! Journals that an engine writes: closed, copied as a crash leaves them, and in use.
 
 use std::fs;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use corelog::consumers::ConsumerKey;
-use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, TopicConfig};
+use corelog::{Ack, Engine, PartitionId};
 use corelog_testkit::wait::until;
 use serde_json::json;
 
+use crate::engine::{
+    JOURNAL_BYTES, append, open_engine, open_with_journal, store_group_offset, with_topic,
+};
 use crate::follow::FollowProcess;
 use crate::journal::journal_report;
 use crate::missing_data::run_with_blocked_stdout;
-use crate::schema::assert_matches_schema;
-use crate::support::{ScratchDir, dump, with_path};
+use crate::schema::run_json;
+use crate::support::{PARTITION_DIR, ScratchDir, run};
 
-const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
-const RING_BYTES: usize = 256 << 10;
-
-fn open_journaled_engine(scratch: &ScratchDir) -> Engine {
-    let builder = Engine::builder(scratch.path()).shards(1);
-    builder.journal(true).journal_bytes(RING_BYTES).journal_above(0).open().unwrap()
+fn open_with_topic(dir: &Path) -> Engine {
+    with_topic(open_with_journal(dir, true), 2)
 }
 
-/// Opens a journaled engine and creates a topic with two partitions. The second partition has no
-/// directory until it is used.
-fn open_with_topic(scratch: &ScratchDir) -> Engine {
-    with_topic(open_journaled_engine(scratch))
+fn append_small(engine: &Engine, ack: Ack) {
+    append(engine, 0, b"small", ack);
 }
 
-fn with_topic(engine: Engine) -> Engine {
-    let client = engine.client();
-    client.catalog().create_stream("s").wait().unwrap();
-    let config = TopicConfig { partitions: 2, segment_bytes: 1 << 20, ..TopicConfig::default() };
-    client.catalog().create_topic("s", "t", config).wait().unwrap();
-    engine
-}
-
-fn append(client: &Client, ack: Ack) {
-    append_to_partition(client, 0, 5, ack);
-}
-
-fn append_to_partition(client: &Client, partition: u32, bytes: usize, ack: Ack) {
-    let mut batch = BatchBuilder::new();
-    batch.push(Message::new(&vec![1; bytes])).unwrap();
-    client.append(PartitionId::new(0, 0, partition), batch.finish().unwrap(), ack).wait().unwrap();
-}
-
-fn shown_offsets(scratch: &ScratchDir) -> Vec<u64> {
-    let args = with_path(&["show", "--ndjson"], scratch.path());
-    dump(args)
-        .expect_exit(0)
-        .json_lines()
-        .iter()
-        .map(|row| row["base_offset"].as_u64().unwrap())
-        .collect()
+fn shown_offsets(dir: &Path) -> Vec<u64> {
+    run("show --ndjson", dir, 0).numbers("base_offset")
 }
 
 #[test]
@@ -61,46 +34,38 @@ fn a_backlog_left_by_a_crash_is_reported_until_the_engine_is_reopened_and_closed
     let scratch = ScratchDir::new();
     let crashed = ScratchDir::new();
     let engine = open_with_topic(&scratch);
-    let client = engine.client();
-    (0..5).for_each(|_| append(&client, Ack::Durable));
-    let id = PartitionId::new(0, 0, 0);
-    client.store_offset(id, ConsumerKey::group(0), 4, Ack::Durable).wait().unwrap();
-    assert_eq!(journal_report(scratch.path(), 0)["state"], "live");
-    assert!(
-        dump(with_path(&["repair"], scratch.path()))
-            .expect_exit(3)
-            .err
-            .contains("close the engine")
-    );
-    corelog_testkit::copy_consistent_snapshot(scratch.path(), crashed.path());
+    (0..5).for_each(|_| append_small(&engine, Ack::Durable));
+    store_group_offset(&engine, 4);
+    assert_eq!(journal_report(&scratch, 0)["state"], "live");
+    assert!(run("repair", &scratch, 3).err.contains("close the engine"));
+    corelog_testkit::copy_consistent_snapshot(&scratch, &crashed);
 
-    let verified = dump(with_path(&["verify", "--json"], crashed.path())).expect_exit(0).json();
-    assert_matches_schema(&verified, "verify");
+    let verified = run_json("verify", &crashed, 0);
     let partition = &verified["partitions"][0];
     assert_eq!(partition["journal_only"]["last_offset"], 4, "{verified}");
     assert_eq!(partition["findings"], json!([]), "the stored offset is in the backlog");
     assert_eq!(shown_offsets(&crashed), [0, 1, 2, 3, 4]);
-    dump(with_path(&["repair"], &crashed.path().join(PARTITION_DIR))).expect_exit(3);
+    run("repair", &crashed.join(PARTITION_DIR), 3);
 
-    open_journaled_engine(&crashed).close_blocking().unwrap();
-    assert!(!crashed.path().join("journal/0.journal").exists());
+    open_with_journal(&crashed, true).close_blocking().unwrap();
+    assert!(!crashed.join("journal/0.journal").exists());
     assert_eq!(shown_offsets(&crashed), [0, 1, 2, 3, 4]);
-    dump(with_path(&["repair"], crashed.path())).expect_exit(0);
+    run("repair", &crashed, 0);
 }
 
 #[test]
 fn a_catalog_that_is_older_than_the_journal_is_a_fault() {
     let scratch = ScratchDir::new();
     let crashed = ScratchDir::new();
-    open_journaled_engine(&scratch).close_blocking().unwrap();
-    let older = fs::read(scratch.path().join("catalog.redb")).unwrap();
+    open_with_journal(&scratch, true).close_blocking().unwrap();
+    let older = fs::read(scratch.join("catalog.redb")).unwrap();
     let engine = open_with_topic(&scratch);
-    append(&engine.client(), Ack::Durable);
-    corelog_testkit::copy_consistent_snapshot(scratch.path(), crashed.path());
+    append_small(&engine, Ack::Durable);
+    corelog_testkit::copy_consistent_snapshot(&scratch, &crashed);
     crashed.write_file("catalog.redb", &older);
-    let out = dump(with_path(&["verify"], crashed.path())).expect_exit(1).out;
+    let out = run("verify", &crashed, 1).out;
     assert!(out.contains("older than the journals"), "{out}");
-    assert!(Engine::builder(crashed.path()).shards(1).open().is_err());
+    assert!(Engine::builder(&*crashed).shards(1).open().is_err());
 }
 
 #[test]
@@ -108,16 +73,16 @@ fn a_missing_journal_that_the_catalog_lists_is_reported() {
     let running = ScratchDir::new();
     let scratch = ScratchDir::new();
     let _engine = open_with_topic(&running);
-    corelog_testkit::copy_consistent_snapshot(running.path(), scratch.path());
-    dump(with_path(&["verify"], scratch.path())).expect_exit(0);
+    corelog_testkit::copy_consistent_snapshot(&running, &scratch);
+    run("verify", &scratch, 0);
     let assert_reported_missing = || {
-        assert_eq!(journal_report(scratch.path(), 1)["state"], "lost");
-        let out = dump(with_path(&["verify"], scratch.path())).expect_exit(1).out;
+        assert_eq!(journal_report(&scratch, 1)["state"], "lost");
+        let out = run("verify", &scratch, 1).out;
         assert!(out.contains("the file is missing or empty"), "{out}");
     };
     scratch.write_file("journal/0.journal", b"");
     assert_reported_missing();
-    fs::remove_dir_all(scratch.path().join("journal")).unwrap();
+    fs::remove_dir_all(scratch.join("journal")).unwrap();
     assert_reported_missing();
 }
 
@@ -132,20 +97,19 @@ fn journal_wraparound_during_a_read_is_not_reported_as_damage() {
     }
     let scratch = ScratchDir::new();
     let engine = open_with_topic(&scratch);
-    let client = engine.client();
-    let is_stopped = &AtomicBool::new(false);
-    append(&client, Ack::Durable);
+    let is_stopped = AtomicBool::new(false);
+    append_small(&engine, Ack::Durable);
     std::thread::scope(|scope| {
-        let _stop = StopOnDrop(is_stopped);
-        scope.spawn(move || {
+        let _stop = StopOnDrop(&is_stopped);
+        scope.spawn(|| {
             while !is_stopped.load(Ordering::Relaxed) {
-                append(&client, Ack::Written);
+                append_small(&engine, Ack::Written);
             }
         });
         let mut checks = 0;
         let check = || {
             checks += 1;
-            let report = journal_report(&scratch.path().join("journal"), 0);
+            let report = journal_report(&scratch.join("journal"), 0);
             assert_eq!(report["faults"], json!([]));
             if checks <= 5 {
                 let offsets = shown_offsets(&scratch);
@@ -153,34 +117,34 @@ fn journal_wraparound_during_a_read_is_not_reported_as_damage() {
             }
             (checks, report["head"]["start"].as_u64())
         };
-        until("five laps", check, |(checks, at)| *checks > 20 && *at > Some(5 * RING_BYTES as u64));
+        until("five laps", check, |(checks, at)| {
+            *checks > 20 && *at > Some(5 * JOURNAL_BYTES as u64)
+        });
     });
 }
 
 #[test]
 fn follow_prints_each_message_once_while_a_journal_starts_wraps_and_is_replaced() {
     let scratch = ScratchDir::new();
-    let mut engine = with_topic(Engine::builder(scratch.path()).shards(1).open().unwrap());
-    append(&engine.client(), Ack::Written);
-    let mut follower = FollowProcess::start(scratch.path(), &["--from", "start"]);
+    let mut engine = with_topic(open_engine(&scratch), 2);
+    append_small(&engine, Ack::Written);
+    let mut follower = FollowProcess::start(&scratch, &["--from", "start"]);
     follower.expect_offsets(0..1);
     let mut next = 1;
     for _ in 0..2 {
         engine.close_blocking().unwrap();
-        engine = open_journaled_engine(&scratch);
-        let client = engine.client();
+        engine = open_with_journal(&scratch, true);
         // The journal ring holds 48 writes, so the 110 appends overwrite records that the suspended
         // follower has not read. The large batches bypass the journal and roll the segment.
         for sizes in [&[5][..], &[5; 30], &[5; 30], &[5; 110], &[5], &[5, 600_000, 600_000, 5]] {
             follower.run_while_suspended(|| {
-                sizes.iter().for_each(|it| append_to_partition(&client, 0, *it, Ack::Written))
+                sizes.iter().for_each(|it| append(&engine, 0, &vec![1; *it], Ack::Written))
             });
             follower.expect_offsets(next..next + sizes.len() as u64);
             next += sizes.len() as u64;
         }
         assert!(
-            journal_report(scratch.path(), 0)["head"]["start"].as_u64()
-                > Some(2 * RING_BYTES as u64)
+            journal_report(&scratch, 0)["head"]["start"].as_u64() > Some(2 * JOURNAL_BYTES as u64)
         );
     }
     assert_eq!(follower.send_sigint_and_wait(), (Some(0), String::new()));
@@ -191,12 +155,12 @@ fn follow_finds_the_journaled_messages_of_new_and_purged_partitions() {
     let scratch = ScratchDir::new();
     let engine = open_with_topic(&scratch);
     let client = engine.client();
-    (0..5).for_each(|_| append(&client, Ack::Written));
+    (0..5).for_each(|_| append_small(&engine, Ack::Written));
     let flags = [["--topic=t", "--tail=2"], ["--topic=t", "--from=3"]];
-    let mut followers = flags.map(|flags| FollowProcess::start(scratch.path(), &flags));
+    let mut followers = flags.map(|flags| FollowProcess::start(&scratch, &flags));
     followers.iter_mut().for_each(|it| it.expect_offsets(3..5));
     let mut check = |partition, offset| {
-        append_to_partition(&client, partition, 5, Ack::Written);
+        append(&engine, partition, &[1; 5], Ack::Written);
         followers.iter_mut().for_each(|it| it.expect_offsets(offset..offset + 1));
     };
     check(0, 5);
@@ -215,14 +179,14 @@ fn follow_reports_offsets_trimmed_from_a_new_or_purged_partition() {
         let scratch = ScratchDir::new();
         let engine = open_with_topic(&scratch);
         let client = engine.client();
-        append(&client, Ack::Written);
-        let mut follower = FollowProcess::start(scratch.path(), &["--from", "start"]);
+        append_small(&engine, Ack::Written);
+        let mut follower = FollowProcess::start(&scratch, &["--from", "start"]);
         follower.expect_offsets(0..1);
         follower.run_while_suspended(|| {
             if partition == 0 {
                 client.catalog().purge_topic("s", "t").wait().unwrap();
             }
-            (0..3).for_each(|_| append_to_partition(&client, partition, 600_000, Ack::Durable));
+            (0..3).for_each(|_| append(&engine, partition, &vec![1; 600_000], Ack::Durable));
             client.delete_segments(PartitionId::new(0, 0, partition), 1).wait().unwrap();
         });
         follower.expect_offsets(2..3);
@@ -234,29 +198,20 @@ fn follow_reports_offsets_trimmed_from_a_new_or_purged_partition() {
 #[test]
 fn a_backlog_that_is_drained_under_a_slow_reader_is_read_from_the_segment() {
     let scratch = ScratchDir::new();
-    let engine = Engine::builder(scratch.path()).shards(1).journal(true).journal_above(0);
-    let engine = with_topic(engine.journal_bytes(1 << 20).open().unwrap());
-    let fill = |id, count| {
-        (0..count).for_each(|_| append_to_partition(&engine.client(), id, 300, Ack::Written))
-    };
+    let engine = Engine::builder(&*scratch).shards(1).journal(true).journal_above(0);
+    let engine = with_topic(engine.journal_bytes(1 << 20).open().unwrap(), 2);
+    let fill = |id, count| (0..count).for_each(|_| append(&engine, id, &[1; 300], Ack::Written));
     fill(0, 100);
-    assert_eq!(
-        journal_report(scratch.path(), 0)["partitions"][0]["journal_only"]["last_offset"],
-        99
-    );
-    let output = run_with_blocked_stdout(
-        "show --ndjson --payload text --partition 0",
-        scratch.path(),
-        || {
+    assert_eq!(journal_report(&scratch, 0)["partitions"][0]["journal_only"]["last_offset"], 99);
+    let output =
+        run_with_blocked_stdout("show --ndjson --payload text --partition 0", &scratch, || {
             let advance = || {
                 fill(1, 100);
-                journal_report(scratch.path(), 0)["head"]["start"].as_u64()
+                journal_report(&scratch, 0)["head"]["start"].as_u64()
             };
             until("two laps", advance, |start| *start > Some(2 << 20));
-        },
-    );
+        });
     assert_eq!(output.err, "");
-    let rows = output.expect_exit(0).json_lines();
-    assert!(rows.iter().map(|row| row["offset"].as_u64().unwrap()).eq(0..100));
-    assert!(rows[99]["journal"].is_null());
+    assert!(output.json_lines()[99]["journal"].is_null());
+    assert_eq!(output.expect_exit(0).numbers("offset"), Vec::from_iter(0..100));
 }

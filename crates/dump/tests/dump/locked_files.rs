@@ -3,31 +3,30 @@
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use corelog_format::{ConsumerKind, OffsetEntry, OffsetTable, SLOT_LEN};
 use corelog_testkit::wait::until;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::support::{
-    ScratchDir, Segment, dump, dump_command, o_direct_flags_of_open_logs, verify_single_segment,
-    with_path,
+    PARTITION_DIR, ScratchDir, Segment, command_on, dump_command, lock,
+    o_direct_flags_of_open_logs, try_run, verify_single_segment,
 };
 
 /// Waits until `path` is unlocked. A child that another test is spawning shares this process's file
 /// descriptors, and so its locks, until it calls exec.
 fn wait_until_unlocked(path: &Path) {
     let other = File::open(path).expect("opened");
-    let lock = || flock(&other, FlockOperation::NonBlockingLockExclusive).err();
-    until("the lock is free", lock, Option::is_none);
+    let try_lock = || flock(&other, FlockOperation::NonBlockingLockExclusive).err();
+    until("the lock is free", try_lock, Option::is_none);
 }
 
 #[test]
 fn verify_checks_a_locked_file_and_reports_that_a_process_holds_its_lock() {
     let scratch = ScratchDir::new();
     let path = Segment::new(0, 0, &[2, 2]).write(&scratch, "p");
-    let engine = File::open(&path).expect("opened");
-    flock(&engine, FlockOperation::LockExclusive).expect("locked");
+    let engine = lock(&path);
     let report = verify_single_segment(&path, 0);
     assert_eq!((&report["verdict"], &report["batches"]), (&"clean".into(), &2.into()));
     assert_eq!(report["findings"][0]["finding"], "held");
@@ -49,8 +48,7 @@ fn a_duplicated_tail_is_reported_as_damage_whether_or_not_the_file_is_locked() {
     segment.bytes.extend_from_within(..);
     let path = segment.write(&scratch, "p");
     let unlocked = verify_single_segment(&path, 1);
-    let engine = File::open(&path).expect("opened");
-    flock(&engine, FlockOperation::LockExclusive).expect("locked");
+    let _engine = lock(&path);
     let locked = verify_single_segment(&path, 1);
     assert_eq!(locked["faults"][0]["position"], end);
     for field in ["verdict", "batches", "faults"] {
@@ -65,32 +63,19 @@ fn a_locked_file_is_read_with_o_direct() {
     let scratch = ScratchDir::new();
     // The output exceeds the pipe and the output buffer, so the program blocks with the file open.
     let path = Segment::new(0, 0, &[100; 40]).write(&scratch, "p");
-    let is_direct = |is_held: bool, args: &[&str]| {
-        let engine = is_held.then(|| File::open(&path).expect("opened"));
-        if let Some(engine) = &engine {
-            flock(engine, FlockOperation::LockExclusive).expect("locked");
-        }
-        let ChildWithUnreadOutput(child) = &mut ChildWithUnreadOutput::start(args, &path);
-        // Once the program prints, it has chosen how to read the file.
-        child.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it prints");
-        until("the log is open", || o_direct_flags_of_open_logs(child), |logs| !logs.is_empty())
-            .contains(&true)
-    };
-    for args in [&["show", "--messages"][..], &["extract", "--format", "ndjson"]] {
-        assert!(is_direct(true, args), "{args:?}");
+    for words in ["show --messages", "extract --format ndjson"] {
+        let engine = lock(&path);
+        assert!(reads_with_o_direct(words, &path), "{words}");
+        drop(engine);
         wait_until_unlocked(&path);
-        assert!(!is_direct(false, args), "{args:?}: an unlocked file is mapped");
+        assert!(!reads_with_o_direct(words, &path), "{words}: an unlocked file is mapped");
     }
 }
-
-const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 
 /// Locks the data directory as an engine does, but no segment. That is what the inspector sees of a
 /// segment that was locked after it has read the table of locks.
 fn lock_data_dir(scratch: &ScratchDir) -> File {
-    let engine = File::open(scratch.write_file("LOCK", b"")).expect("opened");
-    flock(&engine, FlockOperation::LockExclusive).expect("locked");
-    engine
+    lock(&scratch.write_file("LOCK", b""))
 }
 
 /// A running engine also serves messages from memory, so its consumers may be ahead of the files.
@@ -104,7 +89,7 @@ fn a_missed_lock_causes_no_finding_about_consumer_offsets() {
     OffsetTable { sequence: 1, incarnation: 1, entries }.encode(&mut file[..SLOT_LEN]);
     scratch.write_file(&format!("{PARTITION_DIR}/consumer_offsets"), &file);
     let has_finding = || {
-        let out = dump(with_path(&["verify", "--json"], log.parent().unwrap())).out;
+        let out = try_run("verify --json", log.parent().unwrap()).out;
         out.contains("consumer_offset_beyond_the_end")
     };
     let engine = lock_data_dir(&scratch);
@@ -121,15 +106,8 @@ fn a_segment_that_a_running_engine_may_write_is_read_with_o_direct_although_its_
     scratch.write_file(&format!("{PARTITION_DIR}/manifest"), &active.manifest_with_mark_at(0));
     let active = active.write(&scratch, PARTITION_DIR);
     let _engine = lock_data_dir(&scratch);
-    let is_direct = |path: &Path| {
-        let ChildWithUnreadOutput(child) =
-            &mut ChildWithUnreadOutput::start(&["show", "--messages"], path);
-        child.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it prints");
-        until("the log is open", || o_direct_flags_of_open_logs(child), |logs| !logs.is_empty())
-            .contains(&true)
-    };
-    assert!(is_direct(&active));
-    assert!(!is_direct(&sealed));
+    assert!(reads_with_o_direct("show --messages", &active));
+    assert!(!reads_with_o_direct("show --messages", &sealed));
 }
 
 #[test]
@@ -141,7 +119,7 @@ fn the_table_of_locks_is_not_read_for_each_partition() {
     }
     let _engine = lock_data_dir(&scratch);
     let _others = Vec::from_iter((0..400).map(|_| {
-        let file = File::open(scratch.path()).expect("opened");
+        let file = File::open(&*scratch).expect("opened");
         flock(&file, FlockOperation::LockShared).expect("locked");
         file
     }));
@@ -150,8 +128,7 @@ fn the_table_of_locks_is_not_read_for_each_partition() {
         // A process inherits the counters of the children that it has waited for.
         let mut shell = Command::new("sh");
         shell.args(["-c", r#""$@" >&2; cat /proc/$$/io"#, "sh"]).arg(dump_command().get_program());
-        let output =
-            shell.arg(command).arg(scratch.path().join("streams")).output().expect("it runs");
+        let output = shell.arg(command).arg(scratch.join("streams")).output().expect("it runs");
         let counters = String::from_utf8(output.stdout).expect("text");
         let read: usize =
             counters.split_whitespace().nth(1).expect("rchar").parse().expect("a number");
@@ -162,19 +139,15 @@ fn the_table_of_locks_is_not_read_for_each_partition() {
     }
 }
 
-/// A child process whose output is not read. It is killed on drop.
-struct ChildWithUnreadOutput(Child);
-
-impl ChildWithUnreadOutput {
-    fn start(args: &[&str], path: &Path) -> ChildWithUnreadOutput {
-        let child = dump_command().args(args).arg(path).stdout(Stdio::piped()).spawn();
-        ChildWithUnreadOutput(child.expect("it starts"))
-    }
-}
-
-impl Drop for ChildWithUnreadOutput {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Whether a command reads its log with O_DIRECT. Its output must exceed what a pipe holds.
+fn reads_with_o_direct(words: &str, path: &Path) -> bool {
+    let mut child = command_on(words, path).stdout(Stdio::piped()).spawn().expect("it starts");
+    // Once the program prints, it has chosen how to read the file.
+    child.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it prints");
+    let flags =
+        until("the log is open", || o_direct_flags_of_open_logs(&child), |it| !it.is_empty());
+    // Closing its output ends the program.
+    drop(child.stdout.take());
+    child.wait().expect("it ends");
+    flags.contains(&true)
 }

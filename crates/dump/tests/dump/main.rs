@@ -10,6 +10,7 @@ mod decode;
 mod diff;
 mod dissectors;
 mod durable_mark;
+mod engine;
 mod exports;
 mod extract;
 mod files;

@@ -1,11 +1,10 @@
 //! A batch whose header has valid idempotent-producer fields is reported as a newer format, and is
 //! never repaired.
 
-use std::fs;
-
 use corelog_format::checksum::xxh3;
 
-use crate::support::{ScratchDir, Segment, dump, with_path};
+use crate::outputs::read_files_recursively;
+use crate::support::{ScratchDir, Segment, run, try_run};
 
 /// Two plain batches, and a third whose header has the idempotent-producer fields of a newer
 /// format.
@@ -34,11 +33,8 @@ fn every_command_reports_a_newer_format_and_no_damage() {
             ["verify", "verify --no-mmap", "show", "show --reverse", "ls", "stats", "extract"]
         {
             for path in [&log, log.parent().unwrap(), &newer] {
-                let output = dump(with_path(&Vec::from_iter(command.split(' ')), path));
-                assert!(
-                    output.exit_code == Some(2) && output.err.contains("newer format"),
-                    "{command}: {output:?}"
-                );
+                let output = run(command, path, 2);
+                assert!(output.err.contains("newer format"), "{command}: {output:?}");
                 let text = [output.out, output.err].concat().to_lowercase();
                 let text = text.replace("0 torn", "").replace("0 corrupt", "");
                 for word in ["torn", "corrupt", "damage", "invalid", "broken"] {
@@ -63,15 +59,10 @@ fn repair_leaves_a_newer_format_segment_unchanged_even_if_damaged() {
                 scratch
                     .write_file("p/manifest", &segment.manifest_with_mark_at(segment.bytes.len()));
             }
-            let dir = scratch.path().join("p");
-            let files = || {
-                let paths = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
-                let mut files = Vec::from_iter(paths.map(|path| (fs::read(&path).ok(), path)));
-                files.sort();
-                files
-            };
+            let dir = scratch.join("p");
+            let files = || (read_files_recursively(&dir), dir.join("quarantine").exists());
             let before = files();
-            let output = dump(with_path(&["repair", "--apply"], &dir));
+            let output = try_run("repair --apply", &dir);
             assert!(files() == before, "damage {kind} in batch {damaged}: {output:?}");
             assert!(output.expect_exit(2).err.contains("newer format"));
         }
@@ -85,6 +76,6 @@ fn a_newer_format_batch_with_a_bad_checksum_is_reported_as_damage() {
     segment.bytes[segment.batch_ranges[2].start + 56] ^= 1;
     let log = segment.write(&scratch, "p");
     for command in ["verify", "show", "ls"] {
-        assert!(!dump(with_path(&[command], &log)).expect_exit(1).err.contains("newer format"));
+        assert!(!run(command, &log, 1).err.contains("newer format"));
     }
 }

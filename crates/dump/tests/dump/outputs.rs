@@ -5,15 +5,12 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::Output;
 
-use crate::names::populated_engine;
+use crate::engine::populated_dir;
 use crate::schema::assert_matches_schema;
-use crate::support::{ScratchDir, Segment, dump, dump_command, with_path};
+use crate::support::{PARTITION_DIR, RunOutput, ScratchDir, Segment, command_on, run, run_in};
 
-const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
-
-fn read_files_recursively(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(crate) fn read_files_recursively(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let files = |path: PathBuf| match path.is_dir() {
         true => read_files_recursively(&path),
@@ -22,31 +19,25 @@ fn read_files_recursively(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     paths.flat_map(files).collect()
 }
 
-fn run_dump_in(dir: &Path, words: &str) -> Output {
-    dump_command().args(words.split(' ')).current_dir(dir).output().unwrap()
-}
-
-fn assert_refused(output: &Output) {
-    let err = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(2) && err.contains("refusing to write"), "{output:?}");
+fn assert_refused(output: &RunOutput) {
+    assert!(output.exit_code == Some(2) && output.err.contains("refusing to write"), "{output:?}");
 }
 
 #[test]
 fn outputs_with_reserved_names_are_refused_in_input_and_data_directories() {
-    let (data, engine) = populated_engine(false);
-    engine.close_blocking().unwrap();
+    let data = populated_dir(false);
     let other = ScratchDir::new();
-    let partition = data.path().join(PARTITION_DIR);
+    let partition = data.join(PARTITION_DIR);
     let segment = Segment::new(0, 0, &[2, 2]);
     for dir in ["copy", "moved", "iggy/streams/0/topics/0/partitions/0"] {
         segment.write(&other, dir);
     }
     other.write_file("moved/manifest", &segment.manifest_with_mark_at(0));
-    symlink(&partition, other.path().join("link")).unwrap();
-    symlink(data.path(), other.path().join("data")).unwrap();
-    let before = read_files_recursively(other.path());
-    assert_refused(&run_dump_in(&partition, "extract -o . ."));
-    assert_refused(&run_dump_in(&partition, "stats --svg ../9 ."));
+    symlink(&partition, other.join("link")).unwrap();
+    symlink(&*data, other.join("data")).unwrap();
+    let before = read_files_recursively(&other);
+    assert_refused(&run_in(&partition, "extract -o . ."));
+    assert_refused(&run_in(&partition, "stats --svg ../9 ."));
     for words in [
         "extract --offset 2.. -o link copy",
         "extract -o link/../9 copy",
@@ -59,23 +50,19 @@ fn outputs_with_reserved_names_are_refused_in_input_and_data_directories() {
         "extract --offset 2.. -o copy moved",
         "extract --offset 2.. -o copy copy/00000000000000000000.log",
     ] {
-        assert_refused(&run_dump_in(other.path(), words));
+        assert_refused(&run_in(&other, words));
     }
-    assert!(read_files_recursively(other.path()) == before);
+    assert!(read_files_recursively(&other) == before);
     // These output paths only pass through a protected directory, or add a harmless file beside a
     // copied segment, so they are allowed.
     for words in ["extract -o moved/../x moved", "extract -o copy/x copy/00000000000000000000.log"]
     {
-        let output = run_dump_in(other.path(), words);
-        assert!(
-            output.status.success() && !output.stderr.starts_with(b"corelog-dump: warning"),
-            "{words}: {output:?}"
-        );
+        let output = run_in(&other, words).expect_exit(0);
+        assert!(!output.err.starts_with("corelog-dump: warning"), "{words}: {output:?}");
     }
     // No engine uses these names and earlier releases allowed them, so they only cause a warning.
     for words in ["stats --svg data/x.svg data", "extract -o copy/y copy"] {
-        let output = run_dump_in(other.path(), words);
-        assert!(output.status.success() && output.stderr.starts_with(b"corelog-dump: warning"));
+        assert!(run_in(&other, words).expect_exit(0).err.starts_with("corelog-dump: warning"));
     }
 }
 
@@ -85,12 +72,12 @@ fn standard_output_may_not_be_an_input_or_a_file_of_a_partition() {
     let segment = Segment::new(0, 0, &[2, 2]);
     let log = segment.write(&scratch, "copy");
     let other = segment.write(&scratch, PARTITION_DIR);
-    let link = scratch.path().join("copy.link");
-    let copy = scratch.path().join("copy");
+    let link = scratch.join("copy.link");
+    let copy = scratch.join("copy");
     fs::hard_link(&log, &link).unwrap();
     let appending = |command: &str, input: &Path, to: &Path| {
         let to = File::options().create(true).append(true).open(to).unwrap();
-        dump_command().arg(command).arg(input).stdout(to).output().unwrap()
+        RunOutput::from(command_on(command, input).stdout(to).output().unwrap())
     };
     for command in ["extract", "show", "verify"] {
         for (input, to) in [(&log, &log), (&log, &link), (&copy, &link), (&log, &other)] {
@@ -101,7 +88,7 @@ fn standard_output_may_not_be_an_input_or_a_file_of_a_partition() {
     // Redirecting to a file with an unreserved name causes only a warning: the shell has already
     // created the file, and the engine ignores it.
     let output = appending("verify", &log, &other.with_file_name("report.txt"));
-    assert!(output.status.success() && output.stderr.starts_with(b"corelog-dump: warning"));
+    assert!(output.expect_exit(0).err.starts_with("corelog-dump: warning"));
 }
 
 #[test]
@@ -116,8 +103,7 @@ fn json_keeps_the_bytes_of_a_payload_that_is_not_utf8() {
         "extract --format ndjson",
         "follow --json --from start --limit 3",
     ] {
-        let words: Vec<_> = command.split(' ').chain(["--payload", "text"]).collect();
-        let output = dump(with_path(&words, &log)).expect_exit(0);
+        let output = run(&format!("{command} --payload text"), &log, 0);
         let rows = match command {
             "show --json" => output.json()["messages"].as_array().unwrap().clone(),
             _ => output.json_lines(),

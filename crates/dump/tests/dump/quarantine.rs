@@ -2,32 +2,29 @@
 
 use std::os::unix::fs::symlink;
 
-use crate::support::{ScratchDir, Segment, dump, verify, with_path};
+use crate::support::{ScratchDir, Segment, run, verify};
 
 #[test]
 fn commands_read_every_fully_written_file_in_a_quarantine_and_modify_none() {
     let scratch = ScratchDir::new();
     let segment = Segment::new(0, 5, &[2]);
     segment.write(&scratch, "p");
-    let dir = scratch.path().join("p/quarantine");
+    let dir = scratch.join("p/quarantine");
     let name = |ending: &str| format!("p/quarantine/{:020}.{ending}", 5);
     for ending in ["log.0", "log.1", "log.from-512.0", "log.journal-7-1.0", "altered", "log.tmp"] {
         scratch.write_file(&name(ending), &segment.bytes);
     }
     scratch.write_file(&name("index.0"), &segment.index_bytes());
-    symlink(scratch.path().join(name("log.0")), scratch.path().join(name("log.2"))).unwrap();
+    symlink(scratch.join(name("log.0")), scratch.join(name("log.2"))).unwrap();
 
-    let output = dump(with_path(&["show"], &dir)).expect_exit(0);
+    let output = run("show", &dir, 0);
     assert_eq!((output.out.lines().count(), output.err.lines().count()), (5, 2), "{output:?}");
     assert!(output.err.contains("log.tmp: ignored") && output.err.contains("log.2: ignored"));
     assert_eq!(verify(&dir, 0).len(), 5);
-    assert_eq!(
-        dump(with_path(&["index", "show", "--ndjson"], &dir)).expect_exit(0).json_lines().len(),
-        1
-    );
-    assert_eq!(verify(&scratch.path().join("p"), 0).len(), 1);
-    for command in [&["repair", "--apply"][..], &["index", "rebuild", "--apply"]] {
-        assert!(dump(with_path(command, &dir)).expect_exit(2).err.contains("can only be read"));
+    assert_eq!(run("index show --ndjson", &dir, 0).json_lines().len(), 1);
+    assert_eq!(verify(&scratch.join("p"), 0).len(), 1);
+    for command in ["repair --apply", "index rebuild --apply"] {
+        assert!(run(command, &dir, 2).err.contains("can only be read"));
     }
 }
 
@@ -37,7 +34,7 @@ fn the_quarantined_original_of_a_repaired_segment_shows_its_damage() {
     let mut segment = Segment::new(0, 0, &[1, 1, 1]);
     segment.bytes[segment.batch_ranges[1].end - 1] ^= 1;
     let log = segment.write(&scratch, "p");
-    dump(with_path(&["repair", "--apply"], log.parent().unwrap())).expect_exit(0);
-    let output = dump(with_path(&["show"], &log.with_file_name("quarantine"))).expect_exit(1);
+    run("repair --apply", log.parent().unwrap(), 0);
+    let output = run("show", &log.with_file_name("quarantine"), 1);
     assert!(output.out.lines().count() == 2 && output.err.contains(".log.0: damage"), "{output:?}");
 }

@@ -1,11 +1,9 @@
 //! The guarantees of `repair` and `index`: they refuse to change files while an engine runs, report
 //! that in the exit code, and never overwrite an original file.
 
-use std::fs::{self, File};
+use std::fs;
 
-use rustix::fs::{FlockOperation, flock};
-
-use crate::support::{ScratchDir, Segment, batch, dump};
+use crate::support::{ScratchDir, Segment, batch, lock, run, try_run};
 
 const PARTITION_DIR: &str = "streams/0/topics/0/partitions/7";
 
@@ -17,20 +15,19 @@ fn changes_are_refused_while_an_engine_holds_a_lock() {
     segment.index[1].position += 1;
     let log = segment.write(&scratch, PARTITION_DIR);
     Segment::new(8, 0, &[2]).write(&scratch, "streams/0/topics/0/partitions/8");
-    let lock = scratch.write_file("LOCK", b"");
-    let path = scratch.path().to_str().expect("UTF-8");
-    for held in [&lock, &log] {
-        let engine = File::open(held).expect("opened");
-        flock(&engine, FlockOperation::LockExclusive).expect("locked");
-        for args in [&["repair", path][..], &["repair", "--apply", path]] {
-            let output = dump(args).expect_exit(3);
+    let lock_file = scratch.write_file("LOCK", b"");
+    let path = &*scratch;
+    for held in [&lock_file, &log] {
+        let _engine = lock(held);
+        for args in ["repair", "repair --apply"] {
+            let output = run(args, path, 3);
             assert_eq!(
                 output.err.matches("held by another process").count(),
                 1,
                 "{args:?}: {output:?}"
             );
         }
-        dump(["index", "rebuild", "--apply", path]).expect_exit(3);
+        run("index rebuild --apply", path, 3);
         assert_eq!(fs::read(&log).expect("read"), segment.bytes);
         assert!(!log.with_file_name("quarantine").exists());
     }
@@ -42,14 +39,12 @@ fn a_rebuild_keeps_the_old_index_in_quarantine() {
     let mut segment = Segment::new(7, 0, &[2, 2]);
     segment.index[1].position += 1;
     let log = segment.write(&scratch, PARTITION_DIR);
-    let path = scratch.path().to_str().expect("UTF-8");
-    dump(["index", "rebuild", path]).expect_exit(1);
-    dump(["index", "rebuild", "--apply", path]).expect_exit(0);
-    let name = log.with_extension("index");
-    let name = name.file_name().expect("a name").to_string_lossy().into_owned();
-    let kept = log.with_file_name("quarantine").join(format!("{name}.0"));
+    let path = &*scratch;
+    run("index rebuild", path, 1);
+    run("index rebuild --apply", path, 0);
+    let kept = log.with_file_name("quarantine").join(format!("{:020}.index.0", 0));
     assert_eq!(fs::read(kept).expect("kept"), segment.index_bytes());
-    dump(["index", "check", path]).expect_exit(0);
+    run("index check", path, 0);
 }
 
 /// The first batch is lost, so the repaired log gets a new name. The old index would be wrong for a
@@ -60,7 +55,7 @@ fn a_repair_that_renames_a_log_also_quarantines_its_index() {
     let mut segment = Segment::new(7, 0, &[2, 2]);
     segment.bytes[300] ^= 1;
     let log = segment.write(&scratch, PARTITION_DIR);
-    dump(["repair", "--apply", scratch.path().to_str().expect("UTF-8")]).expect_exit(0);
+    run("repair --apply", &scratch, 0);
     let dir = log.parent().expect("a directory");
     let name = |first: u64, kind: &str| dir.join(format!("{first:020}.{kind}"));
     assert!(!name(0, "log").exists() && !name(0, "index").exists(), "the old names");
@@ -84,26 +79,25 @@ fn a_segment_alone_in_its_directory_is_repaired() {
     segment.bytes[segment.batch_ranges[1].start + 300] ^= 1;
     segment.bytes.extend_from_slice(&[0xA5; 300]);
     let log = segment.write(&scratch, "copy");
-    let path = log.to_str().expect("UTF-8");
-    let plan = dump(["repair", "--json", path]).expect_exit(1).json();
+    let path = &*log;
+    let plan = run("repair --json", path, 1).json();
     assert_eq!(plan["partitions"][0]["actions"][0]["action"], "salvage");
     assert_eq!(fs::read(&log).expect("read"), segment.bytes, "a plan changes nothing");
-    let done = dump(["repair", "--apply", path]).expect_exit(0);
+    let done = run("repair --apply", path, 0);
     assert!(done.out.contains("offsets 42 to 43 cannot be recovered"), "{done:?}");
     let [first, _, last] = &segment.batch_ranges[..] else { panic!("three batches") };
     assert_eq!(fs::read(&log).expect("read"), whole[first.clone()]);
     let second = log.with_file_name(format!("{:020}.log", 44));
     assert_eq!(fs::read(&second).expect("read"), whole[last.clone()]);
     for log in [&log, &second] {
-        dump(["verify", log.to_str().expect("UTF-8")]).expect_exit(0);
-        dump(["index", "check", log.to_str().expect("UTF-8")]).expect_exit(0);
+        run("verify", log, 0);
+        run("index check", log, 0);
     }
     let kept = log.with_file_name("quarantine").join(format!("{:020}.log.0", 40));
     assert_eq!(fs::read(kept).expect("kept"), segment.bytes);
     // The repair left two files, which can now only be repaired together.
-    let both = [path, second.to_str().expect("UTF-8")];
-    dump(["repair", path]).expect_exit(3);
-    dump([&["repair"][..], &both].concat()).expect_exit(0);
+    run("repair", path, 3);
+    run(&format!("repair {}", path.display()), &second, 0);
 }
 
 /// The right repair depends on the other files of the log, so the command refuses and explains what
@@ -119,8 +113,8 @@ fn repair_refuses_a_single_segment_file_that_may_be_part_of_a_larger_log() {
     Segment::new(7, 4, &[1]).write(&scratch, "b");
     let unnamed = scratch.write_file("c/copy.log", &torn.bytes);
     let nothing = scratch.write_file("d/copy.log", &torn.bytes[..200]);
-    let linked = scratch.path().join("e/00000000000000000000.log");
-    fs::create_dir(scratch.path().join("e")).expect("created");
+    let linked = scratch.join("e/00000000000000000000.log");
+    fs::create_dir(scratch.join("e")).expect("created");
     std::os::unix::fs::symlink(&unnamed, &linked).expect("linked");
     for (path, expected_message) in [
         (&beside_manifest, "its partition has a manifest"),
@@ -129,9 +123,9 @@ fn repair_refuses_a_single_segment_file_that_may_be_part_of_a_larger_log() {
         (&nothing, "its first batch is unreadable"),
         (&linked, "it is a link"),
     ] {
-        for args in [&["repair"][..], &["repair", "--apply"]] {
+        for args in ["repair", "repair --apply"] {
+            let output = run(args, path, 3);
             let path = path.to_str().expect("UTF-8");
-            let output = dump([args, &[path]].concat()).expect_exit(3);
             assert!(
                 output.err.contains(path) && output.err.contains(expected_message),
                 "{output:?}"
@@ -141,14 +135,12 @@ fn repair_refuses_a_single_segment_file_that_may_be_part_of_a_larger_log() {
         assert!(!path.with_file_name("quarantine").exists());
     }
     assert_eq!(fs::read(&unnamed).expect("read"), torn.bytes);
-    let engine = File::open(torn.write(&scratch, "f")).expect("opened");
-    flock(&engine, FlockOperation::LockExclusive).expect("locked");
-    let held = scratch.path().join("f/00000000000000000000.log");
-    let output = dump(["repair", "--apply", held.to_str().expect("UTF-8")]).expect_exit(3);
+    let _engine = lock(&torn.write(&scratch, "f"));
+    let held = scratch.join("f/00000000000000000000.log");
+    let output = run("repair --apply", &held, 3);
     assert!(output.err.contains("held by another process"), "{output:?}");
     // An index can be rebuilt only for a log whose name states its first offset.
-    let output =
-        dump(["index", "rebuild", "--apply", unnamed.to_str().expect("UTF-8")]).expect_exit(1);
+    let output = run("index rebuild --apply", &unnamed, 1);
     assert!(output.err.contains("rename it to"), "{output:?}");
 }
 
@@ -166,7 +158,7 @@ fn a_repair_does_not_salvage_batches_embedded_in_a_message_payload() {
     let start = segment.batch_ranges[1].start;
     segment.bytes[start..start + 256].fill(0xA5);
     let log = segment.write(&scratch, PARTITION_DIR);
-    let done = dump(["repair", "--json", "--apply", scratch.path().to_str().expect("UTF-8")]);
+    let done = try_run("repair --json --apply", &scratch);
     let lost = &done.expect_exit(0).json()["partitions"][0]["lost"];
     assert_eq!(*lost, serde_json::json!([{"from": 2, "to": 5}]));
     let second = log.with_file_name(format!("{:020}.log", 5));
@@ -183,20 +175,20 @@ fn swapped_segments_at_the_end_of_the_log_are_left_to_the_operator() {
     let manifest_path = scratch.write_file(&format!("{PARTITION_DIR}/manifest"), &manifest);
     fs::write(&logs[0], &second.bytes).expect("written");
     fs::write(&logs[1], &first.bytes).expect("written");
-    let path = scratch.path().to_str().expect("UTF-8");
-    let out = dump(["repair", "--apply", path]).expect_exit(1).out;
+    let path = &*scratch;
+    let out = run("repair --apply", path, 1).out;
     assert!(
         out.contains("depends on a misplaced file") && out.contains("exchange the names"),
         "{out}"
     );
     assert_eq!(fs::read(manifest_path).expect("read"), manifest);
 
-    let spare = scratch.path().join("spare");
+    let spare = scratch.join("spare");
     for (from, to) in [(&logs[0], &spare), (&logs[1], &logs[0]), (&spare, &logs[1])] {
         fs::rename(from, to).expect("renamed");
     }
-    dump(["repair", "--apply", path]).expect_exit(0);
-    dump(["verify", path]).expect_exit(0);
+    run("repair --apply", path, 0);
+    run("verify", path, 0);
     assert_eq!(fs::read(&logs[0]).expect("read"), first.bytes);
     assert_eq!(fs::read(&logs[1]).expect("read"), second.bytes);
 }

@@ -49,9 +49,9 @@ fn open_engine(dir: &Path) -> Engine {
 #[test]
 fn no_command_fails_while_an_engine_rolls_segments() {
     let scratch = ScratchDir::new();
-    let engine = open_engine(scratch.path());
+    let engine = open_engine(&scratch);
     let client = engine.client();
-    let dir = scratch.path().join("streams/0/topics/0/partitions/0");
+    let dir = scratch.join("streams/0/topics/0/partitions/0");
     let dir = dir.to_str().expect("UTF-8");
     let commands = [
         &["ls", dir][..],
@@ -117,11 +117,11 @@ fn no_command_fails_while_an_engine_rolls_segments() {
 #[test]
 fn topics_that_are_created_purged_and_deleted_meanwhile_are_no_faults() {
     let scratch = ScratchDir::new();
-    let engine = open_engine(scratch.path());
+    let engine = open_engine(&scratch);
     let catalog = engine.client().catalog();
     for _ in 0..sample_or_full_size(20, 300) {
         let output = std::thread::scope(|scope| {
-            let verify = scope.spawn(|| dump([Path::new("verify"), scratch.path()]));
+            let verify = scope.spawn(|| dump([Path::new("verify"), &scratch]));
             while !verify.is_finished() {
                 catalog.create_topic("s", "brief", TopicConfig::default()).wait().unwrap();
                 catalog.purge_topic("s", "brief").wait().unwrap();
@@ -145,7 +145,7 @@ fn newest_segment_offset(dir: &str) -> u64 {
 #[test]
 fn partitions_that_are_deleted_during_verification_are_not_damage() {
     let scratch = ScratchDir::new();
-    let topics = scratch.path().join("topics");
+    let topics = scratch.join("topics");
     // The reports for these partitions exceed the command's output buffer, so it blocks on the
     // unread pipe between two partitions.
     for dir in (0..6).map(|id| topics.join(format!("{id}/partitions/0"))) {
@@ -158,7 +158,7 @@ fn partitions_that_are_deleted_during_verification_are_not_damage() {
     }
     let (mut reader, writer) = std::io::pipe().unwrap();
     rustix::pipe::fcntl_setpipe_size(&writer, 4096).unwrap();
-    let log = scratch.path().join("stderr");
+    let log = scratch.join("stderr");
     let mut child = dump_command()
         .args(["verify", "--jobs", "1"])
         .arg(&topics)
@@ -167,7 +167,7 @@ fn partitions_that_are_deleted_during_verification_are_not_damage() {
         .spawn()
         .unwrap();
     until("the first report", || rustix::io::ioctl_fionread(&reader).unwrap(), |len| *len > 0);
-    std::fs::rename(&topics, scratch.path().join("trash")).unwrap();
+    std::fs::rename(&topics, scratch.join("trash")).unwrap();
     std::io::copy(&mut reader, &mut std::io::sink()).unwrap();
     let status = child.wait().unwrap();
     let text = std::fs::read_to_string(&log).unwrap();

@@ -7,10 +7,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::snapshots::assert_matches_file;
-use crate::support::{
-    ScratchDir, Segment, dump, dump_with_input, iggy_fixture_log, iggy_fixture_partition,
-    vectors_dir, with_path,
-};
+use crate::support::{ScratchDir, Segment, diff, dump, iggy_fixture_partition, run, try_run};
 
 /// A schema that the program prints, compiled.
 struct Schema(boon::Schemas, boon::SchemaIndex);
@@ -47,6 +44,18 @@ pub(crate) fn assert_matches_schema(value: &Value, output: &str) {
     }
 }
 
+/// Runs `words` with `--json`, and checks the exit code and the output's schema.
+#[track_caller]
+pub(crate) fn run_json(words: &str, path: &Path, code: i32) -> Value {
+    let document = run(&format!("{words} --json"), path, code).json();
+    let command = words.split(' ').next().unwrap();
+    assert_matches_schema(
+        &document,
+        if words.starts_with("index show") { "index-show" } else { command },
+    );
+    document
+}
+
 #[test]
 fn the_schema_files_match_the_types() {
     for file in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("schemas")).unwrap() {
@@ -59,7 +68,7 @@ fn the_schema_files_match_the_types() {
 #[test]
 fn the_validator_rejects_invalid_documents() {
     let schema = Schema::compile_for_output("verify");
-    let good = dump(with_path(&["verify", "--json"], &iggy_fixture_partition())).json();
+    let good = try_run("verify --json", &iggy_fixture_partition()).json();
     assert_eq!(schema.validation_error(&good), None);
     for (name, value) in [
         ("schema", json!(2)),
@@ -81,7 +90,7 @@ fn the_validator_rejects_invalid_documents() {
 }
 
 /// Writes a data directory with every kind of problem that the commands can report.
-fn damaged_data_dir() -> (ScratchDir, String) {
+fn damaged_data_dir() -> ScratchDir {
     let scratch = ScratchDir::new();
     let dir = "streams/0/topics/0/partitions/7";
     let mut first = Segment::new(7, 0, &[2, 3, 1]);
@@ -99,24 +108,21 @@ fn damaged_data_dir() -> (ScratchDir, String) {
     scratch.write_file("LOCK", b"");
     scratch.write_file("clock", &[1; 8192]);
     scratch.write_file("catalog.redb", b"x");
-    let path = scratch.path().to_str().expect("UTF-8").to_string();
-    (scratch, path)
+    scratch
 }
 
 #[test]
 fn verify_output_matches_its_schema() {
-    let (_scratch, path) = damaged_data_dir();
+    let path = damaged_data_dir();
     for level in ["layout", "batch", "full"] {
-        let output = dump(["verify", "--json", "--level", level, &path]);
-        let document = output.json();
-        assert_matches_schema(&document, "verify");
+        // The records are junk at every level.
+        let document = run_json(&format!("verify --level {level}"), &path, 1);
         let files = &document["files"];
         let partition = &document["partitions"][0];
         assert_eq!(files[0]["level"], level);
         // A damaged payload byte is detected only at the level that checks frame checksums.
         let verdict = if level == "full" { "corrupt" } else { "clean" };
         assert_eq!(files[0]["verdict"], verdict, "{level}");
-        assert_eq!(output.exit_code, Some(1), "the records are junk at every level");
         // Both indexes are empty, which is right only for the short active segment.
         assert_eq!([&files[0]["index"], &files[1]["index"]], ["stale", "ok"]);
         let unchecked = ["checksums", "frame_checksums"];
@@ -127,95 +133,46 @@ fn verify_output_matches_its_schema() {
         assert_eq!(partition["ignored"].as_array().map(Vec::len), Some(1));
         assert_eq!(document["data"][0]["clock"]["state"], "damaged");
     }
-    let holes = dump(["verify", "--json", &path]).json()["partitions"][0]["holes"].clone();
+    let holes = run_json("verify", &path, 1)["partitions"][0]["holes"].clone();
     assert_eq!(holes, json!([{"from": 2, "to": 5}]));
 }
 
 #[test]
 fn repair_and_index_output_match_their_schemas() {
-    let (_scratch, path) = damaged_data_dir();
-    assert_matches_schema(
-        &dump(["index", "check", "--json", &path]).expect_exit(1).json(),
-        "index",
-    );
-    assert_matches_schema(
-        &dump(["index", "rebuild", "--json", &path]).expect_exit(1).json(),
-        "index",
-    );
-    let plan = dump(["repair", "--json", &path]).expect_exit(1).json();
-    assert_matches_schema(&plan, "repair");
-    assert_eq!(plan["partitions"][0]["applied"], false);
-    let done = dump(["repair", "--json", "--apply", &path]).expect_exit(0).json();
-    assert_matches_schema(&done, "repair");
-    assert_eq!(done["partitions"][0]["actions"], plan["partitions"][0]["actions"]);
-    assert_eq!(done["partitions"][0]["applied"], true);
-    let again = dump(["repair", "--json", &path]).expect_exit(0).json();
-    assert_matches_schema(&again, "repair");
-    assert_eq!(again["partitions"][0]["actions"], json!([]));
-    assert_matches_schema(
-        &dump(["index", "check", "--json", &path]).expect_exit(0).json(),
-        "index",
-    );
+    let path = damaged_data_dir();
+    run_json("index check", &path, 1);
+    run_json("index rebuild", &path, 1);
+    let plan = &run_json("repair", &path, 1)["partitions"][0];
+    let done = &run_json("repair --apply", &path, 0)["partitions"][0];
+    assert_eq!([&plan["applied"], &done["applied"]], [false, true]);
+    assert_eq!(done["actions"], plan["actions"]);
+    assert_eq!(run_json("repair", &path, 0)["partitions"][0]["actions"], json!([]));
+    run_json("index check", &path, 0);
 }
 
 #[test]
 fn show_and_extract_rows_match_their_schemas() {
-    let scratch = ScratchDir::new();
-    let path = scratch.write_file("00000000000000000000.log", &iggy_fixture_log());
-    let path = path.to_str().expect("UTF-8");
-    for (args, output) in
-        [(&["--ndjson"][..], "show-batch"), (&["--messages", "--ndjson"], "show-message")]
-    {
-        let rows = dump([&["show"], args, &[path]].concat()).expect_exit(0).json_lines();
+    let check = |words: &str, output| {
+        let rows = run(words, &iggy_fixture_partition(), 0).json_lines();
         assert!(rows.len() >= 20);
         rows.iter().for_each(|row| assert_matches_schema(row, output));
-    }
+    };
+    check("show --ndjson", "show-batch");
+    check("show --messages --ndjson", "show-message");
     for payload in ["text", "hex", "base64", "none"] {
-        let args = ["extract", "--format", "ndjson", "--payload", payload, path];
-        let rows = dump(args).expect_exit(0).json_lines();
-        assert!(rows.len() >= 20);
-        rows.iter().for_each(|row| assert_matches_schema(row, "extract"));
+        check(&format!("extract --format ndjson --payload {payload}"), "extract");
     }
 }
 
 #[test]
 fn ls_stats_hex_and_diff_output_match_their_schemas() {
-    let (_scratch, path) = damaged_data_dir();
-    let log = format!("{path}/streams/0/topics/0/partitions/7/00000000000000000000.log");
-    let other = format!("{path}/streams/0/topics/0/partitions/7/00000000000000000006.log");
-    for (args, output) in [
-        (&["ls", "--json", &path][..], "ls"),
-        (&["stats", "--json", &path], "stats"),
-        (&["hex", "--json", "--at", "0", &log], "hex"),
-        (&["hex", "--json", "--all", "--offset", "2", &log], "hex"),
-        (&["diff", "--json", &log, &other], "diff"),
-        (&["diff", "--json", &log, &log], "diff"),
-    ] {
-        let run_output = dump(args);
-        assert!(run_output.exit_code < Some(2), "{args:?}: {run_output:?}");
-        assert_matches_schema(&run_output.json(), output);
-    }
-}
-
-#[test]
-fn decoded_values_match_their_schema() {
-    let rows = std::fs::read_to_string(vectors_dir().join("wire.jsonl")).expect("the vectors");
-    let schema = Schema::compile_for_output("decode");
-    let mut by_type = std::collections::BTreeMap::<String, String>::new();
-    for row in rows.lines() {
-        let row: Value = serde_json::from_str(row).expect("JSON");
-        let name = row["type"].as_str().expect("a type");
-        let hex = row["hex"].as_str();
-        let lines = by_type.entry(name.to_string()).or_default();
-        lines.push_str(hex.expect("hex"));
-        lines.push('\n');
-    }
-    assert_eq!(by_type.len(), 9);
-    for (name, lines) in by_type {
-        for value in
-            dump_with_input(["decode", &name], lines.as_bytes()).expect_exit(0).json_lines()
-        {
-            assert_eq!(schema.validation_error(&value), None, "{name}: {value}");
-        }
-    }
+    let path = damaged_data_dir();
+    let [log, other] =
+        [0, 6].map(|base| path.join(format!("streams/0/topics/0/partitions/7/{base:020}.log")));
+    run_json("ls", &path, 0);
+    run_json("stats", &path, 1);
+    run_json("hex --at 0", &log, 0);
+    run_json("hex --all --offset 2", &log, 1);
+    assert_matches_schema(&diff("--json", &log, &other, 1).json(), "diff");
+    assert_matches_schema(&diff("--json", &log, &log, 0).json(), "diff");
 }

@@ -1,25 +1,24 @@
 //! Checks the filters of `show` by comparing with the filtered full output, including when the
 //! index is incorrect.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use corelog_format::{IndexEntry, segment_file_name};
 use corelog_testkit::{sample_or_full_size, selected_sample_index};
 use serde_json::Value;
 
-use crate::support::{RunOutput, ScratchDir, Segment, batch, dump, iggy_fixture_partition};
+use crate::support::{
+    RunOutput, ScratchDir, Segment, batch, command_on, iggy_fixture_partition, run, run_with_ulimit,
+};
 
-/// Runs `show --ndjson` with these flags.
-fn show(path: &Path, flags: &[&str]) -> RunOutput {
-    let args = ["show", "--ndjson"].iter().chain(flags).map(OsStr::new);
-    dump(args.chain([path.as_os_str()])).expect_exit(0)
+/// Returns the rows of `show --ndjson` with these flags.
+fn show(path: &Path, flags: &str) -> Vec<Value> {
+    run(&format!("show --ndjson {flags}"), path, 0).json_lines()
 }
 
-fn shown_messages(path: &Path, flags: &[&str]) -> Vec<Value> {
-    show(path, &[&["--messages"], flags].concat()).json_lines()
+fn shown_messages(path: &Path, flags: &str) -> Vec<Value> {
+    show(path, &format!("--messages {flags}"))
 }
 
 fn u64_field(line: &Value, name: &str) -> u64 {
@@ -29,50 +28,50 @@ fn u64_field(line: &Value, name: &str) -> u64 {
 #[test]
 fn offset_ranges_are_half_open_and_select_overlapping_batches() {
     let real = iggy_fixture_partition();
-    let all = shown_messages(&real, &[]);
+    let all = shown_messages(&real, "");
     for (flag, range) in
         [("10..20", 10..20), ("0..1", 0..1), ("1540..", 1540..1548), ("..3", 0..3), ("77", 77..78)]
     {
-        let some = shown_messages(&real, &["--offset", flag]);
+        let some = shown_messages(&real, &format!("--offset {flag}"));
         assert_eq!(some, all[range.clone()], "{flag}");
-        let batches = show(&real, &["--offset", flag]).json_lines();
+        let batches = show(&real, &format!("--offset {flag}"));
         let overlaps = |line: &&Value| {
             let first = u64_field(line, "base_offset");
             first < range.end as u64
                 && first + u64_field(line, "message_count") > range.start as u64
         };
-        let every = show(&real, &[]).json_lines();
+        let every = show(&real, "");
         let expected: Vec<&Value> = every.iter().filter(overlaps).collect();
         assert_eq!(batches.iter().collect::<Vec<_>>(), expected, "{flag}");
     }
-    assert!(shown_messages(&real, &["--offset", "1548.."]).is_empty());
-    assert!(shown_messages(&real, &["--offset", "5..5"]).is_empty());
+    assert!(shown_messages(&real, "--offset 1548..").is_empty());
+    assert!(shown_messages(&real, "--offset 5..5").is_empty());
 }
 
 #[test]
 fn the_time_filter_uses_the_server_timestamp() {
     let real = iggy_fixture_partition();
-    let all = shown_messages(&real, &[]);
+    let all = shown_messages(&real, "");
     let times: Vec<u64> = all.iter().map(|line| u64_field(line, "base_timestamp")).collect();
     let from = times[300];
     let to = times[900];
     let expected: Vec<&Value> =
         all.iter().filter(|line| (from..to).contains(&u64_field(line, "base_timestamp"))).collect();
-    let some = shown_messages(&real, &["--time", &format!("{from}..{to}")]);
+    let some = shown_messages(&real, &format!("--time {from}..{to}"));
     assert_eq!(some.iter().collect::<Vec<_>>(), expected);
     // Times may also be given as dates, or relative to the present.
-    let day = shown_messages(&real, &["--time", "2026-11-29T20:22:24Z..2026-11-29T21:22:27+01:00"]);
+    let day = shown_messages(&real, "--time 2026-11-29T20:22:24Z..2026-11-29T21:22:27+01:00");
     assert_eq!(day.len(), 1548);
-    assert!(shown_messages(&real, &["--time", "..2026-11-29"]).is_empty());
-    assert!(shown_messages(&real, &["--time", "-1us.."]).is_empty());
+    assert!(shown_messages(&real, "--time ..2026-11-29").is_empty());
+    assert!(shown_messages(&real, "--time -1us..").is_empty());
 }
 
 #[test]
 fn id_key_and_grep_filters_select_the_matching_messages() {
     let real = iggy_fixture_partition();
-    let all = shown_messages(&real, &["--payload", "hex"]);
+    let all = shown_messages(&real, "--payload hex");
     let id = all[5]["id"].as_str().expect("text");
-    let by_id = shown_messages(&real, &["--id", id, "--payload", "hex"]);
+    let by_id = shown_messages(&real, &format!("--id {id} --payload hex"));
     assert_eq!(by_id, [all[5].clone()]);
 
     let key = |line: &Value, at: usize| -> (String, String) {
@@ -82,6 +81,10 @@ fn id_key_and_grep_filters_select_the_matching_messages() {
             other => other.to_string(),
         };
         (header["key"].as_str().expect("a key").to_string(), value)
+    };
+    let with_key = |key: &str| {
+        let output = command_on("show --ndjson --payload hex", &real).args(["--key", key]).output();
+        RunOutput::from(output.unwrap()).expect_exit(0).json_lines()
     };
     let with = all.iter().find(|line| line["user_headers"][0].is_object()).expect("headers");
     for at in 0..with["user_headers"].as_array().expect("a list").len() {
@@ -95,28 +98,28 @@ fn id_key_and_grep_filters_select_the_matching_messages() {
         };
         for (flag, value) in [(name.clone(), None), (format!("{name}={value}"), Some(&value[..]))] {
             let expected: Vec<&Value> = all.iter().filter(|line| has(line, value)).collect();
-            let some = shown_messages(&real, &["--key", &flag, "--payload", "hex"]);
+            let some = with_key(&flag);
             assert_eq!(some.iter().collect::<Vec<_>>(), expected, "{flag}");
             assert!(!some.is_empty(), "{flag}");
         }
         // An existing key with a different value does not match.
         let other = format!("{name}={value}77777");
-        assert!(shown_messages(&real, &["--key", &other]).is_empty(), "{other}");
+        assert!(with_key(&other).is_empty(), "{other}");
     }
-    assert!(shown_messages(&real, &["--key", "no such key"]).is_empty());
+    assert!(with_key("no such key").is_empty());
 
     // A pattern of a payload's own bytes finds it. A batch is shown if any of its messages matches.
     let payload = all[700]["payload"].as_str().expect("hex");
     let escaped: String =
         (0..payload.len()).step_by(2).map(|at| format!("\\x{}", &payload[at..at + 2])).collect();
     let pattern = format!("(?-u)^{escaped}$");
-    let found = shown_messages(&real, &["--grep", &pattern, "--payload", "hex"]);
+    let found = shown_messages(&real, &format!("--grep {pattern} --payload hex"));
     assert!(found.iter().any(|line| line["offset"] == 700) && found.len() < 1548);
     assert!(found.iter().all(|line| line["payload"] == payload));
-    let others = shown_messages(&real, &["--not-grep", &pattern, "--payload", "hex"]);
+    let others = shown_messages(&real, &format!("--not-grep {pattern} --payload hex"));
     assert!(others.iter().all(|line| line["payload"] != payload));
     assert_eq!(found.len() + others.len(), 1548);
-    let batches = show(&real, &["--grep", &pattern]).json_lines();
+    let batches = show(&real, &format!("--grep {pattern}"));
     let holds_700 = |line: &Value| {
         let first = u64_field(line, "base_offset");
         (first..first + u64_field(line, "message_count")).contains(&700)
@@ -132,23 +135,16 @@ fn payloads_are_printed_as_hex_base64_or_escaped_text() {
     segment.push_batch(0, &[b"a\x1b\xffz".to_vec(), Vec::new()]);
     let path = segment.write(&scratch, "p");
     let payload = |shape: &str| -> Vec<Value> {
-        let lines = shown_messages(&path, &["--payload", shape]);
+        let lines = shown_messages(&path, &format!("--payload {shape}"));
         assert!(lines.iter().all(|line| line["payload_encoding"] == shape));
         lines.into_iter().map(|mut line| line["payload"].take()).collect()
     };
     assert_eq!(payload("hex"), ["611bff7a", ""]);
     assert_eq!(payload("base64"), ["YRv/eg==", ""]);
     assert_eq!(payload("text"), ["a\u{1b}\u{fffd}z", ""]);
-    let text = dump(
-        ["show", "--messages", "--payload", "text"]
-            .map(OsStr::new)
-            .into_iter()
-            .chain([path.as_os_str()]),
-    )
-    .expect_exit(0);
+    let text = run("show --messages --payload text", &path, 0);
     assert!(text.out.contains(r#" "a\u{1b}"#) && !text.out.contains('\u{1b}'), "{text:?}");
-    let implied = ["show", "--payload", "text"].map(OsStr::new).into_iter();
-    assert_eq!(dump(implied.chain([path.as_os_str()])).expect_exit(0).out, text.out);
+    assert_eq!(run("show --payload text", &path, 0).out, text.out);
 }
 
 #[test]
@@ -160,26 +156,22 @@ fn reverse_prints_the_same_rows_backwards_for_any_selection() {
         next = segment.next_offset;
         segment.write(&scratch, "p");
     }
-    let ours = scratch.path().join("p");
+    let ours = scratch.join("p");
     for path in [ours, iggy_fixture_partition()] {
         for flags in [
-            &[][..],
-            &["--messages"],
-            &["--messages", "--offset", "3..17"],
-            &["--offset", "5"],
-            &["--offset", "..4"],
-            &["--messages", "--id", "7"],
-            &["--time", "1700000000000003..", "--messages"],
+            "",
+            "--messages",
+            "--messages --offset 3..17",
+            "--offset 5",
+            "--offset ..4",
+            "--messages --id 7",
+            "--time 1700000000000003.. --messages",
         ] {
-            let forwards = show(&path, flags).json_lines();
-            let mut backwards = show(&path, &[flags, &["--reverse"]].concat()).json_lines();
+            let forwards = show(&path, flags);
+            let mut backwards = show(&path, &format!("{flags} --reverse"));
             // `--skip` and `--limit` count in the reversed order.
-            let some =
-                show(&path, &[flags, &["--reverse", "--skip", "2", "--limit", "3"]].concat());
-            assert_eq!(
-                some.json_lines(),
-                backwards.iter().skip(2).take(3).cloned().collect::<Vec<_>>()
-            );
+            let some = show(&path, &format!("{flags} --reverse --skip 2 --limit 3"));
+            assert_eq!(some, Vec::from_iter(backwards.iter().skip(2).take(3).cloned()));
             backwards.reverse();
             assert_eq!(forwards, backwards, "{flags:?}");
         }
@@ -194,18 +186,11 @@ fn reverse_merges_more_partitions_than_it_may_open_files() {
         Segment::new(id, 0, &[1; 3])
             .write(&scratch, &format!("streams/0/topics/0/partitions/{id}"));
     }
-    let output = Command::new("sh")
-        .args(["-c", "ulimit -n 200 && exec \"$@\"", "sh", env!("CARGO_BIN_EXE_corelog-dump")])
-        .args(["show", "--ndjson", "--reverse"])
-        .arg(scratch.path())
-        .output()
-        .expect("it runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let rows = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
-    let shown: Vec<_> = rows
-        .map(|row| row.expect("JSON"))
-        .map(|row| (u64_field(&row, "base_offset"), u64_field(&row, "partition_id")))
-        .collect();
+    let output =
+        run_with_ulimit("-n 200", &["show", "--ndjson", "--reverse"], &scratch).expect_exit(0);
+    let shown = Vec::from_iter(
+        output.numbers("base_offset").into_iter().zip(output.numbers("partition_id")),
+    );
     let expected = (0..3).flat_map(|offset| (0..PARTITIONS).map(move |id| (offset, id)));
     assert_eq!(shown, expected.rev().collect::<Vec<_>>());
 }
@@ -216,11 +201,8 @@ fn show_reverse_skips_a_damaged_batch_and_reports_it_once() {
     let mut segment = Segment::new(0, 0, &[2, 2, 2, 2]);
     segment.bytes[segment.batch_ranges[1].start + 300] ^= 1;
     let path = segment.write(&scratch, "p");
-    let args = ["show", "--ndjson", "--messages", "--reverse"].map(OsStr::new);
-    let output = dump(args.into_iter().chain([path.as_os_str()])).expect_exit(1);
-    let offsets: Vec<u64> =
-        output.json_lines().iter().map(|line| u64_field(line, "offset")).collect();
-    assert_eq!(offsets, [7, 6, 5, 4, 1, 0]);
+    let output = run("show --ndjson --messages --reverse", &path, 1);
+    assert_eq!(output.numbers("offset"), [7, 6, 5, 4, 1, 0]);
     assert_eq!(output.err.matches("damage at").count(), 1, "{output:?}");
 }
 
@@ -333,22 +315,19 @@ fn an_incorrect_index_does_not_change_query_results() {
     }
 }
 
-fn run_query(log: &Path, query: &[String]) -> String {
-    let flags = ["show", "--ndjson", "--messages"].map(OsStr::new).into_iter();
-    dump(flags.chain(query.iter().map(OsStr::new)).chain([log.as_os_str()])).expect_exit(0).out
+fn run_query(log: &Path, query: &str) -> String {
+    run(&format!("show --ndjson --messages {query}"), log, 0).out
 }
 
-fn build_queries(segment: &Segment) -> Vec<Vec<String>> {
-    let mut queries = vec![vec!["--reverse".to_string()]];
+fn build_queries(segment: &Segment) -> Vec<String> {
+    let mut queries = vec!["--reverse".to_string()];
     let offsets = [0, 1, 3, 50, 52, 53, 55, 58, 59, 60, 61, 63, 64, 65, 66, 90, 102, 103, 104, 200];
     for offset in offsets {
-        queries.push(vec!["--offset".into(), format!("{offset}")]);
-        queries.push(vec!["--offset".into(), format!("..{offset}"), "--reverse".into()]);
+        queries.extend([format!("--offset {offset}"), format!("--offset ..{offset} --reverse")]);
     }
     for number in [0, 1, 17, 19, 20, 21, 22, 39, 40] {
         let time = segment.index.get(number).map_or(u64::MAX, |entry| entry.base_timestamp);
-        queries.push(vec!["--time".into(), format!("{time}..")]);
-        queries.push(vec!["--time".into(), format!("..{time}"), "--reverse".into()]);
+        queries.extend([format!("--time {time}.."), format!("--time ..{time} --reverse")]);
     }
     queries
 }
@@ -365,12 +344,8 @@ fn the_time_filter_finds_batches_with_unordered_timestamps() {
         segment.push_batch(0, &[b"x".to_vec()]);
     }
     let path = segment.write(&scratch, "p");
-    let at = |flag: &str| -> Vec<u64> {
-        shown_messages(&path, &["--time", flag])
-            .iter()
-            .map(|line| u64_field(line, "offset"))
-            .collect()
-    };
+    let at =
+        |time| run(&format!("show --ndjson --messages --time {time}"), &path, 0).numbers("offset");
     assert_eq!(at("..150"), [0, 2]);
     assert_eq!(at("200.."), [1, 3, 4]);
     assert_eq!(at("150..250"), [3]);
@@ -380,30 +355,27 @@ fn the_time_filter_finds_batches_with_unordered_timestamps() {
 fn an_invalid_flag_value_is_a_usage_error() {
     let real = iggy_fixture_partition();
     for flags in [
-        ["--offset", "9..3"],
-        ["--offset", "x"],
-        ["--time", "tomorrow.."],
-        ["--time", "5"],
-        ["--id", "x1"],
-        ["--key", "=x"],
-        ["--grep", "("],
-        ["--payload", "yaml"],
-        ["--color", "blue"],
+        "--offset 9..3",
+        "--offset x",
+        "--time tomorrow..",
+        "--time 5",
+        "--id x1",
+        "--key =x",
+        "--grep (",
+        "--payload yaml",
+        "--color blue",
     ] {
-        let args = ["show"].iter().chain(&flags).map(OsStr::new).chain([real.as_os_str()]);
-        let output = dump(args).expect_exit(2);
-        assert!(output.out.is_empty() && output.err.contains(flags[0]), "{output:?}");
+        let output = run(&format!("show {flags}"), &real, 2);
+        let (flag, _) = flags.split_once(' ').unwrap();
+        assert!(output.out.is_empty() && output.err.contains(flag), "{output:?}");
     }
 }
 
 #[test]
 fn piped_output_is_coloured_only_on_request() {
     let real = iggy_fixture_partition();
-    let coloured = |flags: &[&str]| {
-        let args = ["show", "--limit", "1"].iter().chain(flags).map(OsStr::new);
-        dump(args.chain([real.as_os_str()])).expect_exit(0).out.contains('\u{1b}')
-    };
-    assert!(!coloured(&[]));
-    assert!(coloured(&["--color", "always"]));
-    assert!(!coloured(&["--color", "never"]));
+    let coloured = |flags| run(&format!("show --limit 1 {flags}"), &real, 0).out.contains('\u{1b}');
+    assert!(!coloured(""));
+    assert!(coloured("--color always"));
+    assert!(!coloured("--color never"));
 }

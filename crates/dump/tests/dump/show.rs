@@ -1,12 +1,11 @@
 //! `show`: the format of its lines, its handling of damage, and its bounded memory use.
 
-use std::process::Command;
-
 use corelog_format::{BatchBuilder, HeaderValue, Message, admit, segment_file_name};
 use serde_json::json;
 
-use crate::names::run_dump_on;
-use crate::support::{RunOutput, ScratchDir, Segment, dump, iggy_fixture_log};
+use crate::support::{
+    RunOutput, ScratchDir, Segment, iggy_fixture_log, run, run_with_ulimit, try_run,
+};
 
 #[test]
 fn batch_and_message_lines_have_the_expected_fields() {
@@ -20,9 +19,8 @@ fn batch_and_message_lines_have_the_expected_fields() {
     let header = admit(&bytes).expect("our own").stamp(3, 50, 5_000_000);
     bytes[..256].copy_from_slice(&header);
     let path = scratch.write_file(&segment_file_name(50), &bytes);
-    let path = path.to_str().expect("UTF-8");
 
-    let batch = dump(["show", "--ndjson", path]).expect_exit(0).json_lines();
+    let batch = run("show --ndjson", &path, 0).json_lines();
     let checksum = u64::from_le_bytes(bytes[40..48].try_into().expect("eight bytes"));
     let expected = json!({
         "schema": 1, "path": path, "position": 0, "partition_id": 3, "base_offset": 50,
@@ -31,7 +29,7 @@ fn batch_and_message_lines_have_the_expected_fields() {
     });
     assert_eq!(batch, [expected]);
 
-    let messages = dump(["show", "--ndjson", "--messages", path]).expect_exit(0).json_lines();
+    let messages = run("show --ndjson --messages", &path, 0).json_lines();
     let common_fields =
         json!({"schema": 1, "partition_id": 3, "batch_position": 0, "base_timestamp": 5_000_000});
     let mut expected = [
@@ -55,7 +53,7 @@ fn batch_and_message_lines_have_the_expected_fields() {
     assert_eq!(messages, expected);
 
     // The text output shows times as dates and contains no terminal escape sequences.
-    let text = dump(["show", "--messages", path]).expect_exit(0).out;
+    let text = run("show --messages", &path, 0).out;
     assert!(text.starts_with("offset 50 time 1970-01-01T00:00:05.000000Z "), "{text}");
     assert!(text.contains("\"k\"=7") && !text.contains('\u{1b}'), "{text}");
 }
@@ -66,15 +64,16 @@ fn damage_is_reported_and_skipped() {
     let mut segment = Segment::new(0, 0, &[3, 3, 3, 3]);
     segment.bytes[segment.batch_ranges[1].start + 300] ^= 1;
     let path = segment.write(&scratch, "p");
-    let path = path.to_str().expect("UTF-8");
-    let output = dump(["show", "--ndjson", "--messages", path]).expect_exit(1);
-    let offsets: Vec<u64> =
-        output.json_lines().iter().map(|line| line["offset"].as_u64().expect("a number")).collect();
-    assert_eq!(offsets, [0, 1, 2, 6, 7, 8, 9, 10, 11]);
+
+    let output = run("show --ndjson --messages", &path, 1);
+    assert_eq!(output.numbers("offset"), [0, 1, 2, 6, 7, 8, 9, 10, 11]);
     let damage = format!("damage at {}", segment.batch_ranges[1].start);
-    assert!(output.err.contains(path) && output.err.contains(&damage), "{output:?}");
+    assert!(
+        output.err.contains(path.to_str().unwrap()) && output.err.contains(&damage),
+        "{output:?}"
+    );
     // If the limit is reached before the damage, the damage is not reported.
-    assert!(dump(["show", "--messages", "--limit", "3", path]).expect_exit(0).err.is_empty());
+    assert!(run("show --messages --limit 3", &path, 0).err.is_empty());
 }
 
 /// Reads a segment of 64 MiB under a smaller memory limit.
@@ -91,17 +90,9 @@ fn memory_does_not_grow_with_the_file() {
     for command in ["show", "verify", "ls"] {
         // `ulimit -d` limits writable memory, which excludes the program's code. `verify` needs
         // more for its thread stacks.
-        let limit = if command == "verify" { 57_344 } else { 24_576 };
-        let script = format!("ulimit -d {limit} && exec \"$@\"");
-        let output = Command::new("sh")
-            .args(["-c", &script, "sh", env!("CARGO_BIN_EXE_corelog-dump"), command])
-            .arg(&path)
-            .args(["--no-mmap"])
-            .output()
-            .expect("it runs");
-        let err = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{command}: {:?} {err}", output.status);
-        let lines = String::from_utf8_lossy(&output.stdout).replace(":\n", ":").lines().count();
+        let limit = if command == "verify" { "-d 57344" } else { "-d 24576" };
+        let output = run_with_ulimit(limit, &[command, "--no-mmap"], &path).expect_exit(0);
+        let lines = output.out.replace(":\n", ":").lines().count();
         let expected = match command {
             "show" => segment.batch_ranges.len(),
             "verify" => 1,
@@ -129,14 +120,12 @@ fn tail_prints_the_last_selected_messages_of_all_partitions_oldest_first() {
     ] {
         let follow = format!("follow --json --limit {}", expected.len());
         for command in ["show --ndjson", "extract --format ndjson", &follow] {
-            let rows =
-                run_dump_on(&scratch, &format!("{command} {flags}")).expect_exit(0).json_lines();
-            let offsets = Vec::from_iter(rows.iter().map(|row| row["offset"].as_u64().unwrap()));
+            let offsets = run(&format!("{command} {flags}"), &scratch, 0).numbers("offset");
             assert_eq!(offsets, expected, "{command} {flags}");
         }
     }
     for refused in ["show --tail 1 --reverse", "follow --tail 1 --from 0", "stats --tail 1"] {
-        assert!(run_dump_on(&scratch, refused).expect_exit(2).err.contains("--tail"));
+        assert!(run(refused, &scratch, 2).err.contains("--tail"));
     }
 }
 
@@ -153,7 +142,7 @@ fn grep_shows_the_matching_messages_with_an_excerpt_around_the_match() {
     ];
     segment.push_batch(0, &payloads);
     segment.write(&scratch, "partitions/0");
-    let show = |flags: &str| run_dump_on(&scratch, &format!("show {flags}")).expect_exit(0);
+    let show = |flags: &str| run(&format!("show {flags}"), &scratch, 0);
     let line_ends = |output: RunOutput| -> Vec<String> {
         output.out.lines().map(|it| it.split_once(" payload ").expect(it).1.to_owned()).collect()
     };
@@ -168,7 +157,7 @@ fn grep_shows_the_matching_messages_with_an_excerpt_around_the_match() {
     for flags in ["--grep needle", "--grep NEEDLE -i --messages", "--grep needle --tail 3"] {
         assert_eq!(line_ends(show(flags)), expected, "{flags}");
     }
-    let followed = run_dump_on(&scratch, "follow --from start --limit 3 --grep needle");
+    let followed = try_run("follow --from start --limit 3 --grep needle", &scratch);
     assert_eq!(line_ends(followed.expect_exit(0)), expected);
     let long_match = format!(r#"200015 match at 0 "{}"..."#, "x".repeat(64));
     assert_eq!(line_ends(show("--grep x+")), [long_match]);
@@ -188,11 +177,11 @@ fn an_invalid_regular_expression_names_the_option_for_plain_text() {
     let mut segment = Segment::new(0, 0, &[]);
     segment.push_batch(0, &[br#"{"id":7}"#.to_vec(), br#"{"id":8}"#.to_vec(), b"a.c".to_vec()]);
     segment.write(&scratch, "partitions/0");
-    for (flags, lines) in [(r#"--grep {"id":7"#, 1), (r#"--not-grep {"ID" -i"#, 1)] {
+    for flags in [r#"--grep {"id":7"#, r#"--not-grep {"ID" -i"#] {
         let command = format!("show --messages {flags}");
-        assert!(run_dump_on(&scratch, &command).expect_exit(2).err.contains("--fixed-strings"));
-        let output = run_dump_on(&scratch, &format!("{command} --fixed-strings")).expect_exit(0);
-        assert_eq!(output.out.lines().count(), lines, "{flags}");
+        assert!(run(&command, &scratch, 2).err.contains("--fixed-strings"));
+        let output = run(&format!("{command} --fixed-strings"), &scratch, 0);
+        assert_eq!(output.out.lines().count(), 1, "{flags}");
     }
-    assert_eq!(run_dump_on(&scratch, "show -F --grep .").expect_exit(0).out.lines().count(), 1);
+    assert_eq!(run("show -F --grep .", &scratch, 0).out.lines().count(), 1);
 }

@@ -2,7 +2,9 @@
 
 use serde_json::Value;
 
-use crate::support::{ScratchDir, Segment, dump, iggy_fixture_partition, with_path};
+use crate::engine::populated_engine;
+use crate::schema::run_json;
+use crate::support::{ScratchDir, Segment, iggy_fixture_partition, run, try_run};
 
 fn u64_field_of_each(lines: &[Value], name: &str) -> Vec<u64> {
     lines.iter().map(|line| line[name].as_u64().expect("a number")).collect()
@@ -11,10 +13,9 @@ fn u64_field_of_each(lines: &[Value], name: &str) -> Vec<u64> {
 #[test]
 fn statistics_agree_with_the_output_of_show() {
     let real = iggy_fixture_partition();
-    let stats = dump(with_path(&["stats", "--json"], &real)).expect_exit(0).json();
-    let batches = dump(with_path(&["show", "--ndjson"], &real)).expect_exit(0).json_lines();
-    let messages =
-        dump(with_path(&["show", "--ndjson", "--messages"], &real)).expect_exit(0).json_lines();
+    let stats = run("stats --json", &real, 0).json();
+    let batches = run("show --ndjson", &real, 0).json_lines();
+    let messages = run("show --ndjson --messages", &real, 0).json_lines();
     assert_eq!((&stats["schema"], &stats["batches"]), (&1.into(), &20.into()));
     assert_eq!((&stats["messages"], &stats["bytes"]), (&1548.into(), &705_197.into()));
     assert_eq!((&stats["first_offset"], &stats["last_offset"]), (&0.into(), &1547.into()));
@@ -48,8 +49,7 @@ fn statistics_agree_with_the_output_of_show() {
         assert!(p50 <= median && median - p50 <= median / 8, "{name}: {p50}, {median}");
         let buckets = histogram["buckets"].as_array().expect("a list");
         for bucket in buckets {
-            let range = u64_field_of_each(std::slice::from_ref(bucket), "from")[0]
-                ..u64_field_of_each(std::slice::from_ref(bucket), "to")[0];
+            let range = bucket["from"].as_u64().unwrap()..bucket["to"].as_u64().unwrap();
             let count = values.iter().filter(|value| range.contains(value)).count();
             assert_eq!(bucket["count"], count, "{name} {range:?}");
         }
@@ -65,12 +65,10 @@ fn statistics_agree_with_the_output_of_show() {
 #[test]
 fn statistics_count_only_the_selected_messages() {
     let real = iggy_fixture_partition();
-    let stats = |flags: &[&str]| {
-        dump(with_path(&[&["stats", "--json"], flags].concat(), &real)).expect_exit(0).json()
-    };
-    let some = stats(&["--offset", "10..20"]);
+    let stats = |flags| run_json(&format!("stats {flags}"), &real, 0);
+    let some = stats("--offset 10..20");
     assert_eq!((&some["messages"], &some["batches"]), (&10.into(), &1.into()));
-    let none = stats(&["--id", "99999999999999999999"]);
+    let none = stats("--id 99999999999999999999");
     assert_eq!((&none["messages"], &none["batches"]), (&0.into(), &0.into()));
     assert!(none["first_offset"].is_null() && none["histograms"][0]["p50"].is_null());
 }
@@ -79,9 +77,9 @@ fn statistics_count_only_the_selected_messages() {
 fn the_svg_chart_is_written_and_never_overwrites_a_file() {
     let scratch = ScratchDir::new();
     let log = Segment::new(0, 0, &[1, 2, 3, 4]).write(&scratch, "p");
-    let svg = scratch.path().join("out.svg");
+    let svg = scratch.join("out.svg");
     let name = svg.to_str().expect("UTF-8");
-    dump(with_path(&["stats", "--svg", name], &log)).expect_exit(0);
+    run(&format!("stats --svg {name}"), &log, 0);
     let drawing = std::fs::read_to_string(&svg).expect("written");
     assert!(drawing.starts_with("<svg ") && drawing.ends_with("</svg>\n"));
     assert_eq!(drawing.matches("<rect").count(), drawing.matches("</title></rect>").count() + 1);
@@ -90,13 +88,11 @@ fn the_svg_chart_is_written_and_never_overwrites_a_file() {
     for label in ["batches", "messages", "throughput", "server time (UTC)", "0", "22:13:20.000"] {
         assert!(drawing.contains(&format!(">{label}</text>")), "no axis label {label}");
     }
-    assert_eq!(dump(with_path(&["stats", "--svg", "-"], &log)).expect_exit(0).out, drawing);
+    assert_eq!(run("stats --svg -", &log, 0).out, drawing);
     // Neither an existing chart nor a segment that is named by mistake is overwritten.
     let before = std::fs::read(&log).expect("read");
     for path in [name, log.to_str().expect("UTF-8")] {
-        assert!(
-            dump(with_path(&["stats", "--svg", path], &log)).expect_exit(2).err.contains("create")
-        );
+        assert!(run(&format!("stats --svg {path}"), &log, 2).err.contains("create"));
     }
     assert_eq!(std::fs::read(&log).expect("read"), before);
     assert_eq!(std::fs::read_to_string(&svg).expect("read"), drawing);
@@ -104,11 +100,11 @@ fn the_svg_chart_is_written_and_never_overwrites_a_file() {
 
 #[test]
 fn messages_without_an_origin_time_show_none_and_have_no_delay() {
-    let (scratch, _engine) = crate::names::populated_engine(false);
-    for command in [&["show"][..], &["show", "--messages"], &["stats"]] {
-        let out = dump(with_path(command, scratch.path())).expect_exit(0).out;
+    let (scratch, _engine) = populated_engine(false);
+    for command in ["show", "show --messages", "stats"] {
+        let out = run(command, &scratch, 0).out;
         assert!(!["origin", "1970-", "delay"].iter().any(|it| out.contains(it)), "{out}");
     }
-    let stats = dump(with_path(&["stats", "--json"], scratch.path())).json();
+    let stats = try_run("stats --json", &scratch).json();
     assert!(stats["histograms"][4]["count"] == 0 && stats["from_the_future"] == 0, "{stats}");
 }

@@ -3,14 +3,17 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::io::Write;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 
 use corelog_format::{
     BatchBuilder, IndexEntry, Manifest, Mark, Message, admit, index_file_name, segment_file_name,
 };
 use serde_json::Value;
+
+/// The directory of the first partition of a data directory.
+pub(crate) const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 
 /// A temporary directory for one test, removed on drop.
 pub(crate) struct ScratchDir(tempfile::TempDir);
@@ -21,16 +24,20 @@ impl ScratchDir {
         ScratchDir(dir.expect("a directory for the test"))
     }
 
-    pub(crate) fn path(&self) -> &Path {
-        self.0.path()
-    }
-
     /// Writes a file, creating its parent directories.
     pub(crate) fn write_file(&self, name: &str, bytes: &[u8]) -> PathBuf {
-        let path = self.path().join(name);
+        let path = self.join(name);
         fs::create_dir_all(path.parent().expect("a parent")).expect("directories");
         fs::write(&path, bytes).expect("written");
         path
+    }
+}
+
+impl Deref for ScratchDir {
+    type Target = Path;
+
+    fn deref(&self) -> &Path {
+        self.0.path()
     }
 }
 
@@ -42,11 +49,34 @@ pub(crate) struct RunOutput {
     pub(crate) err: String,
 }
 
+impl From<Output> for RunOutput {
+    fn from(output: Output) -> RunOutput {
+        RunOutput {
+            exit_code: output.status.code(),
+            // Lossy, because `extract` writes raw batches. All other output is UTF-8.
+            out: String::from_utf8_lossy(&output.stdout).into_owned(),
+            err: String::from_utf8(output.stderr).expect("UTF-8"),
+        }
+    }
+}
+
 impl RunOutput {
+    /// The number `name` of each line of JSON.
+    pub(crate) fn numbers(&self, name: &str) -> Vec<u64> {
+        self.json_lines().iter().map(|row| row[name].as_u64().expect("a number")).collect()
+    }
+
+    /// The payloads of the lines of JSON, separated by spaces.
+    pub(crate) fn payloads(&self) -> String {
+        let rows = self.json_lines();
+        Vec::from_iter(rows.iter().map(|row| row["payload"].as_str().expect("text"))).join(" ")
+    }
+
     /// Standard output as one JSON value.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.out).unwrap_or_else(|e| panic!("{e}: {self:?}"))
     }
+
 
     /// Standard output as one JSON value on each line.
     pub(crate) fn json_lines(&self) -> Vec<Value> {
@@ -61,6 +91,7 @@ impl RunOutput {
     }
 
     /// Asserts that the run exited with `code` and did not panic.
+    #[track_caller]
     pub(crate) fn expect_exit(self, code: i32) -> RunOutput {
         assert_eq!(self.exit_code, Some(code), "{self:?}");
         assert!(!self.err.contains("panicked"), "{self:?}");
@@ -76,9 +107,68 @@ pub(crate) fn dump_command() -> Command {
     command
 }
 
-/// Returns `args` followed by `path`.
-pub(crate) fn with_path<'a>(args: &[&'a str], path: &'a Path) -> Vec<&'a OsStr> {
-    args.iter().map(|arg| OsStr::new(*arg)).chain([path.as_os_str()]).collect()
+/// The binary with the space-separated `words` and then `path` as its arguments.
+pub(crate) fn command_on(words: &str, path: &Path) -> Command {
+    let mut command = dump_command();
+    command.args(words.split_whitespace()).arg(path).stdin(Stdio::null());
+    command
+}
+
+/// Runs [`command_on`], whatever its exit code is.
+pub(crate) fn try_run(words: &str, path: &Path) -> RunOutput {
+    command_on(words, path).output().expect("the binary starts").into()
+}
+
+/// Runs [`command_on`], and asserts its exit code.
+#[track_caller]
+pub(crate) fn run(words: &str, path: &Path, code: i32) -> RunOutput {
+    try_run(words, path).expect_exit(code)
+}
+
+/// Runs the binary in the working directory `dir`.
+pub(crate) fn run_in(dir: &Path, words: &str) -> RunOutput {
+    dump_command().current_dir(dir).args(words.split_whitespace()).output().unwrap().into()
+}
+
+/// Runs `diff` with `flags`, and asserts its exit code.
+#[track_caller]
+pub(crate) fn diff(flags: &str, a: &Path, b: &Path, code: i32) -> RunOutput {
+    let output = command_on(&format!("diff {flags}"), a).arg(b).output();
+    RunOutput::from(output.expect("the binary starts")).expect_exit(code)
+}
+
+/// Runs the binary under a limit that the shell's `ulimit` sets.
+pub(crate) fn run_with_ulimit(limit: &str, args: &[&str], path: &Path) -> RunOutput {
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-c", &format!("ulimit {limit} && exec \"$@\""), "sh"])
+        .arg(dump_command().get_program());
+    shell.args(args).arg(path).output().expect("it runs").into()
+}
+
+/// Opens `path` and locks it as an engine does, until the file is dropped.
+pub(crate) fn lock(path: &Path) -> fs::File {
+    let file = fs::File::open(path).expect("opened");
+    file.lock().expect("locked");
+    file
+}
+
+pub(crate) fn set_len(path: &Path, len: u64) {
+    fs::File::options().write(true).open(path).and_then(|it| it.set_len(len)).expect("resized");
+}
+
+pub(crate) fn flip_last_byte(path: &Path) {
+    let mut bytes = fs::read(path).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(path, bytes).unwrap();
+}
+
+/// Unpacks the fixture `name` of another crate's tests.
+pub(crate) fn unpack_fixture(crate_name: &str, name: &str) -> ScratchDir {
+    let scratch = ScratchDir::new();
+    let file = format!("../{crate_name}/tests/fixtures/{name}.tar.gz");
+    corelog_testkit::archive::extract(&Path::new(env!("CARGO_MANIFEST_DIR")).join(file), &scratch);
+    scratch
 }
 
 /// Runs the binary without input.
@@ -104,12 +194,7 @@ pub(crate) fn dump_with_input<A: AsRef<OsStr>>(
     let feeder = std::thread::spawn(move || stdin.write_all(&input));
     let output = child.wait_with_output().expect("it ends");
     let _ = feeder.join().expect("the feeder ends");
-    RunOutput {
-        exit_code: output.status.code(),
-        // Lossy, because `extract` writes raw batches. All other output is UTF-8.
-        out: String::from_utf8_lossy(&output.stdout).into_owned(),
-        err: String::from_utf8(output.stderr).expect("UTF-8"),
-    }
+    output.into()
 }
 
 /// For each log that a running program has open, whether it is open with O_DIRECT.
@@ -132,11 +217,8 @@ pub(crate) fn o_direct_flags_of_open_logs(child: &Child) -> Vec<bool> {
 /// Runs `verify --json` on a path with and without mmap, asserts that the outputs are equal, and
 /// returns the file reports.
 pub(crate) fn verify(path: &Path, expected_exit_code: i32) -> Vec<Value> {
-    let path = path.as_os_str();
-    let mapped =
-        dump([OsStr::new("verify"), OsStr::new("--json"), path]).expect_exit(expected_exit_code);
-    let read = dump(["verify", "--json", "--no-mmap"].map(OsStr::new).into_iter().chain([path]));
-    assert_eq!(mapped.out, read.out);
+    let mapped = run("verify --json", path, expected_exit_code);
+    assert_eq!(mapped.out, try_run("verify --json --no-mmap", path).out);
     let document = mapped.json();
     assert_eq!(document["schema"], 1);
     document["files"].as_array().expect("a list").clone()
@@ -218,10 +300,14 @@ impl Segment {
             next_offset: self.next_offset,
             last_timestamp: self.last_timestamp,
         };
-        let manifest =
-            Manifest { sequence: 1, incarnation: 1, first_offset: 0, adopted_end: 0, mark };
-        [manifest.encode(), [0; 4096]].concat()
+        manifest_file(0, mark)
     }
+}
+
+/// Encodes a manifest file whose second slot is unused.
+pub(crate) fn manifest_file(first_offset: u64, mark: Mark) -> Vec<u8> {
+    let manifest = Manifest { sequence: 1, incarnation: 1, first_offset, adopted_end: 0, mark };
+    [manifest.encode(), [0; 4096]].concat()
 }
 
 /// Encodes a batch with this partition id, base offset and base timestamp.

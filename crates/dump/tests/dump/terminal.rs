@@ -7,22 +7,23 @@ use std::process::{Child, Command, Stdio};
 
 use corelog_testkit::terminal::{ERASE_LINE, Terminal};
 
-use crate::support::{ScratchDir, Segment, dump_command};
+use crate::engine::populated_engine;
+use crate::support::{ScratchDir, Segment, command_on, try_run};
 
 #[test]
 fn terminal_rows_are_shortened_and_piped_rows_keep_every_field() {
-    let (scratch, _engine) = crate::names::populated_engine(true);
+    let (scratch, _engine) = populated_engine(true);
     let on_terminal = |words: &str| {
         let terminal = Terminal::open();
-        let words = words.split(' ').chain(["--color", "never"]);
-        let status =
-            dump_command().args(words).arg(scratch.path()).stdout(terminal.device()).status();
+        let status = command_on(&format!("{words} --color never"), &scratch)
+            .stdout(terminal.device())
+            .status();
         assert!(status.unwrap().success());
         terminal.finish().replace('\r', "")
     };
     for command in ["show", "show --payload text", "follow --tail 8 --limit 8"] {
         let brief = on_terminal(command);
-        let piped = crate::names::run_dump_on(&scratch, command).out;
+        let piped = try_run(command, &scratch).out;
         assert_eq!(brief.lines().filter(|line| line.len() <= 120).count(), 8, "{brief}");
         assert_eq!(piped.matches(if command == "show" { " sum " } else { " id " }).count(), 8);
         assert_eq!(on_terminal(&format!("{command} --wide")), piped);
@@ -41,19 +42,24 @@ fn partition_of_two_segments() -> ScratchDir {
 }
 
 fn spawn(words: &str, path: &Path, out: impl Into<Stdio>, err: impl Into<Stdio>) -> Child {
-    let mut command = dump_command();
-    command.args(words.split(' ')).arg(path).env("TERM", "xterm");
-    command.stdin(Stdio::piped()).stdout(out).stderr(err).spawn().expect("it starts")
+    let mut command = command_on(words, path);
+    command
+        .env("TERM", "xterm")
+        .stdin(Stdio::piped())
+        .stdout(out)
+        .stderr(err)
+        .spawn()
+        .expect("it starts")
 }
 
 #[test]
 fn progress_covers_all_files_of_a_command_and_is_cleared() {
     let scratch = partition_of_two_segments();
     let terminal = Terminal::open();
-    let fifo = scratch.path().join("fifo");
+    let fifo = scratch.join("fifo");
     assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
     let words = format!("extract --output {}", fifo.display());
-    let mut child = spawn(&words, &scratch.path().join("0"), Stdio::null(), terminal.device());
+    let mut child = spawn(&words, &scratch.join("0"), Stdio::null(), terminal.device());
     // The command waits within the fifth batch until the rest is read.
     let mut output = File::open(&fifo).unwrap();
     output.read_exact(&mut vec![0; 1_100_000]).unwrap();
@@ -68,7 +74,7 @@ fn progress_covers_all_files_of_a_command_and_is_cleared() {
 fn progress_gives_way_to_results_and_stays_out_of_pipes() {
     let scratch = partition_of_two_segments();
     let stdin = Path::new("-");
-    let partition = scratch.path().join("0");
+    let partition = scratch.join("0");
     let terminal = Terminal::open();
     let beside_pipe = Terminal::open();
     // The reader of this one's output may be a pager, which then owns the terminal.

@@ -8,8 +8,8 @@ use corelog_format::{FileKind, SLOT_LEN, TieredManifest, gap_file_name, segment_
 use serde_json::json;
 
 use crate::bucket::unpack_tiered_fixture;
-use crate::schema::assert_matches_schema;
-use crate::support::{ScratchDir, dump, with_path};
+use crate::schema::{assert_matches_schema, run_json};
+use crate::support::{ScratchDir, diff, flip_last_byte, run};
 
 fn read_manifest(dir: &Path) -> TieredManifest {
     let slots = fs::read(dir.join("manifest")).unwrap();
@@ -20,7 +20,7 @@ fn read_manifest(dir: &Path) -> TieredManifest {
 /// starts at offset `base` from the bucket to its directory.
 fn evicted_partition(local_start: u64, base: u64) -> (ScratchDir, PathBuf) {
     let (scratch, bucket) = unpack_tiered_fixture();
-    let dir = scratch.path().join("closed/streams/0/topics/0/partitions/0");
+    let dir = scratch.join("closed/streams/0/topics/0/partitions/0");
     let mut manifest = read_manifest(&dir);
     manifest.local.first_offset = local_start;
     fs::write(dir.join("manifest"), manifest.encode().repeat(2)).unwrap();
@@ -31,12 +31,6 @@ fn evicted_partition(local_start: u64, base: u64) -> (ScratchDir, PathBuf) {
     (scratch, dir)
 }
 
-fn flip_last_byte(path: &Path) {
-    let mut bytes = fs::read(path).unwrap();
-    *bytes.last_mut().unwrap() ^= 1;
-    fs::write(path, bytes).unwrap();
-}
-
 #[test]
 fn verify_reports_evicted_offsets_and_does_not_warn_about_fork_or_repair_files() {
     let (_scratch, dir) = evicted_partition(4, 4);
@@ -44,18 +38,15 @@ fn verify_reports_evicted_offsets_and_does_not_warn_about_fork_or_repair_files()
     for name in [&fork, "repair.tmp", "00000000000000000004.repaired"] {
         fs::write(dir.join(name), "").unwrap();
     }
-    let output = dump(with_path(&["verify"], &dir)).expect_exit(0);
+    let output = run("verify", &dir, 0);
     assert!(
         output.out.contains("offsets 0 to 3 only in the bucket") && output.err.is_empty(),
         "{output:?}"
     );
-    let document = dump(with_path(&["verify", "--json"], &dir)).expect_exit(0).json();
-    assert_matches_schema(&document, "verify");
+    let document = run_json("verify", &dir, 0);
     assert_eq!(document["partitions"][0]["bucket_only"], json!({"from": 0, "to": 4}));
     flip_last_byte(&dir.join(MANIFEST_COPY_FILE));
-    assert!(
-        dump(with_path(&["verify"], &dir)).expect_exit(1).out.contains("tier-manifest is damaged")
-    );
+    assert!(run("verify", &dir, 1).out.contains("tier-manifest is damaged"));
 }
 
 #[test]
@@ -71,15 +62,15 @@ fn repair_records_uploaded_messages_as_lost_only_with_the_ignore_bucket_flag() {
         if !has_copy {
             remove(&dir.join(MANIFEST_COPY_FILE));
         }
-        for command in [&["verify"][..], &["repair"], &["repair", "--apply"]] {
-            let out = dump(with_path(command, &dir)).expect_exit(1).out;
+        for command in ["verify", "repair", "repair --apply"] {
+            let out = run(command, &dir, 1).out;
             assert!(out.matches(text).count() == 1 && out.contains("--tier"), "{out}");
         }
         let gap = dir.join(gap_file_name(&lost));
         assert!(!gap.exists() && !dir.join("quarantine").exists());
-        dump(with_path(&["repair", "--apply", "--ignore-bucket"], &dir)).expect_exit(0);
+        run("repair --apply --ignore-bucket", &dir, 0);
         assert!(gap.exists());
-        dump(with_path(&["repair"], &dir)).expect_exit(0);
+        run("repair", &dir, 0);
     }
 }
 
@@ -87,7 +78,7 @@ fn repair_records_uploaded_messages_as_lost_only_with_the_ignore_bucket_flag() {
 fn repair_ignores_stale_bucket_segments_whose_offsets_were_reused_locally() {
     let (_scratch, dir) = evicted_partition(4, 4);
     flip_last_byte(&dir.join(segment_file_name(4)));
-    dump(with_path(&["repair", "--apply"], &dir)).expect_exit(1);
+    run("repair --apply", &dir, 1);
     fs::write(dir.join(Fork { offset: 4, epoch: u64::MAX }.file_name()), "").unwrap();
     assert_eq!(corelog_dump::repair(&dir, true).unwrap().lost, [(7, Some(8))]);
 }
@@ -97,7 +88,7 @@ fn a_repair_after_an_interrupted_eviction_keeps_the_evicted_offsets() {
     let (_scratch, dir) = evicted_partition(8, 0);
     let before = read_manifest(&dir);
     fs::remove_file(dir.join(segment_file_name(8))).unwrap();
-    let repair = dump(with_path(&["repair", "--apply", "--json"], &dir)).expect_exit(0).json();
+    let repair = run("repair --apply --json", &dir, 0).json();
     assert_eq!(repair["partitions"][0]["lost"], json!([{"from": 8, "to": 11}]));
     let after = read_manifest(&dir);
     assert_ne!(after.local.mark, before.local.mark);
@@ -107,8 +98,7 @@ fn a_repair_after_an_interrupted_eviction_keeps_the_evicted_offsets() {
 #[test]
 fn read_commands_report_selected_offsets_that_were_evicted() {
     let (_scratch, dir) = evicted_partition(4, 4);
-    let err =
-        |words: &str| dump(with_path(&Vec::from_iter(words.split(' ')), &dir)).expect_exit(0).err;
+    let err = |words| run(words, &dir, 0).err;
     for command in ["ls", "show --reverse", "stats", "extract", "follow --from start --limit 1"] {
         assert!(err(command).contains("offsets 0 to 3 are only in the bucket"), "{command}");
     }
@@ -119,10 +109,9 @@ fn read_commands_report_selected_offsets_that_were_evicted() {
 fn diff_does_not_call_evicted_offsets_identical() {
     let (_scratch, dir) = evicted_partition(4, 4);
     for (dir, at) in [(dir.as_path(), ""), (dir.parent().unwrap(), "/partitions/0")] {
-        let out = dump([Path::new("diff"), dir, dir]).expect_exit(0).out;
+        let out = diff("", dir, dir, 0).out;
         assert!(out.contains("0 to 3 were not compared") && !out.contains("identical"), "{out}");
-        let document =
-            dump([Path::new("diff"), Path::new("--json"), dir, dir]).expect_exit(0).json();
+        let document = diff("--json", dir, dir, 0).json();
         assert_matches_schema(&document, "diff");
         assert_eq!(document["equal"], false);
         let evicted = &document.pointer(at).unwrap()["not_compared"];

@@ -1,28 +1,20 @@
 //! Tests commands that work on several partitions of a data directory at once.
 
-use std::path::Path;
-
 use corelog::consumers::ConsumerKey;
-use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
+use corelog::{Ack, PartitionId, TopicConfig};
 use corelog_format::checksum::xxh32;
 use serde_json::json;
 
-use crate::names::{populated_engine, run_dump_on, shown_payloads};
-use crate::schema::assert_matches_schema;
-use crate::support::{ScratchDir, Segment, dump};
-
-fn append(engine: &Engine, partition: u32, payload: &str) {
-    let mut batch = BatchBuilder::new();
-    let id = PartitionId::new(0, 0, partition);
-    batch.push(Message::new(payload.as_bytes())).unwrap();
-    engine.client().append(id, batch.finish().unwrap(), Ack::Durable).wait().unwrap();
-}
+use crate::engine::{append, populated_engine, store_group_offset};
+use crate::names::shown_payloads;
+use crate::schema::{assert_matches_schema, run_json};
+use crate::support::{ScratchDir, Segment, diff, dump, run};
 
 #[test]
 fn show_reverse_merges_all_partitions_newest_first() {
     for has_journal in [false, true] {
         let (scratch, engine) = populated_engine(has_journal);
-        (0..40).for_each(|n| append(&engine, n % 3 % 2, &n.to_string()));
+        (0..40).for_each(|n| append(&engine, n % 3 % 2, n.to_string().as_bytes(), Ack::Durable));
         let newest: String = (0..40).rev().map(|n| format!("{n} ")).collect();
         assert_eq!(
             shown_payloads(&scratch, "--reverse"),
@@ -35,23 +27,18 @@ fn show_reverse_merges_all_partitions_newest_first() {
 #[test]
 fn filters_accept_ids_and_ignore_case_and_rows_show_their_partition() {
     let (scratch, engine) = populated_engine(true);
-    append(&engine, 1, "Hello");
+    append(&engine, 1, b"Hello", Ack::Durable);
     assert_eq!(shown_payloads(&scratch, "--stream 1 --topic 0"), "100 101");
     assert_eq!(shown_payloads(&scratch, "--grep hELLO -i"), "Hello");
     assert_eq!(shown_payloads(&scratch, "--grep Hello --not-grep hELLO -i"), "");
-    run_dump_on(&scratch, "show --topic 9").expect_exit(2);
+    run("show --topic 9", &scratch, 2);
     for command in ["show --payload text", "journal --payload text"] {
-        let out = run_dump_on(&scratch, command).expect_exit(0).out;
+        let out = run(command, &scratch, 0).out;
         assert!(out.contains("shop/orders partition 1 payload 5 \"Hello\""), "{out}");
     }
-    let out = run_dump_on(&scratch, "verify --topic runs").expect_exit(0).out;
+    let out = run("verify --topic runs", &scratch, 0).out;
     assert!(out.ends_with("summary   passed: 2 partitions, 2 segments, 2 messages\n"), "{out}");
-    assert!(
-        run_dump_on(&scratch, "verify --partition 9")
-            .expect_exit(2)
-            .err
-            .contains("nothing was verified")
-    );
+    assert!(run("verify --partition 9", &scratch, 2).err.contains("nothing was verified"));
 }
 
 #[test]
@@ -60,24 +47,22 @@ fn stored_consumer_offsets_are_printed_with_their_lag() {
         let (scratch, engine) = populated_engine(has_journal);
         let client = engine.client();
         let id = PartitionId::new(0, 0, 1);
-        (0..4).for_each(|_| append(&engine, 1, "x"));
+        (0..4).for_each(|_| append(&engine, 1, b"x", Ack::Durable));
         let (.., group) = client.catalog().create_group(0, 0, "a\nb").wait().unwrap();
         let consumer = ConsumerKey::numbered(xxh32(b"app"));
         client.store_offset(id, consumer, 4, Ack::Durable).wait().unwrap();
         client.store_offset(id, ConsumerKey::group(group), 1, Ack::Durable).wait().unwrap();
         let lags = |filter| {
-            let document =
-                run_dump_on(&scratch, &format!("offsets --json {filter}")).expect_exit(0).json();
-            assert_matches_schema(&document, "offsets");
+            let document = run_json(&format!("offsets {filter}"), &scratch, 0);
             let rows = document["offsets"].as_array().unwrap().iter();
             Vec::from_iter(rows.map(|it| json!([it["name"], it["lag"]])))
         };
         assert_eq!(lags(""), [json!([null, 0]), json!(["a\nb", 3])]);
         assert_eq!(lags("--consumer app"), [json!(["app", 0])]);
-        assert_eq!(run_dump_on(&scratch, "offsets").expect_exit(0).out.lines().count(), 8);
+        assert_eq!(run("offsets", &scratch, 0).out.lines().count(), 8);
         engine.close_blocking().unwrap();
         scratch.write_file("streams/0/topics/0/partitions/1/consumer_offsets", &[1; 8192]);
-        run_dump_on(&scratch, "offsets").expect_exit(1);
+        run("offsets", &scratch, 1);
     }
 }
 
@@ -85,9 +70,8 @@ fn stored_consumer_offsets_are_printed_with_their_lag() {
 fn a_consumer_groups_lag_includes_every_partition_of_its_topic() {
     for has_journal in [false, true] {
         let (scratch, engine) = populated_engine(has_journal);
-        let client = engine.client();
         let catalog = engine.client().catalog();
-        (0..4).for_each(|_| append(&engine, 1, "x"));
+        (0..4).for_each(|_| append(&engine, 1, b"x", Ack::Durable));
         // With a journal, a partition has no directory until it is used, so the partition and the
         // topic that are added here have none.
         catalog.add_partitions(0, 0, 1).wait().unwrap();
@@ -95,37 +79,26 @@ fn a_consumer_groups_lag_includes_every_partition_of_its_topic() {
         for (topic, group) in [("orders", "billing"), ("orders", "new"), ("unused", "idle")] {
             catalog.create_group("shop", topic, group).wait().unwrap();
         }
-        let first = PartitionId::new(0, 0, 0);
-        client.store_offset(first, ConsumerKey::group(0), 0, Ack::Durable).wait().unwrap();
+        store_group_offset(&engine, 0);
 
-        let document = run_dump_on(&scratch, "offsets --json").expect_exit(0).json();
-        assert_matches_schema(&document, "offsets");
+        let document = run_json("offsets", &scratch, 0);
         assert_eq!(document["offsets"].as_array().unwrap().len(), 1);
         let totals = document["totals"].as_array().unwrap().iter();
         let totals = Vec::from_iter(totals.map(|it| json!([it["name"], it["lag"]])));
         assert_eq!(json!(totals), json!([["billing", 5], ["new", 6], ["idle", 0]]));
-        let out = run_dump_on(&scratch, "offsets --group billing").expect_exit(0).out;
+        let out = run("offsets --group billing", &scratch, 0).out;
         let words = Vec::from_iter(out.split_whitespace()).join(" ");
         assert!(words.ends_with(r#"group 0 "billing" 0 0 1 0 1 - 5 5 2 - 0 0 total 5"#), "{out}");
 
-        run_dump_on(&scratch, "offsets --group idle").expect_exit(0);
-        run_dump_on(&scratch, "offsets --group idle --topic orders").expect_exit(2);
-        assert!(
-            run_dump_on(&scratch, "offsets --group biling").expect_exit(2).err.contains("biling")
-        );
-        assert!(
-            run_dump_on(&scratch, "offsets --consumer ap")
-                .expect_exit(0)
-                .err
-                .contains("no consumer")
-        );
+        run("offsets --group idle", &scratch, 0);
+        run("offsets --group idle --topic orders", &scratch, 2);
+        assert!(run("offsets --group biling", &scratch, 2).err.contains("biling"));
+        assert!(run("offsets --consumer ap", &scratch, 0).err.contains("no consumer"));
 
         engine.close_blocking().unwrap();
         scratch.write_file("catalog.redb", &[1; 8192]);
-        assert!(run_dump_on(&scratch, "offsets").expect_exit(0).err.contains("may be too low"));
-        assert!(
-            run_dump_on(&scratch, "offsets --group billing").expect_exit(2).err.contains("catalog")
-        );
+        assert!(run("offsets", &scratch, 0).err.contains("may be too low"));
+        assert!(run("offsets --group billing", &scratch, 2).err.contains("catalog"));
     }
 }
 
@@ -134,12 +107,10 @@ fn symlinked_partitions_of_different_topics_get_separate_consumer_lag_totals() {
     let links = ScratchDir::new();
     let data_dirs = ["a", "b"].map(|name| {
         let (scratch, engine) = populated_engine(false);
-        let first = PartitionId::new(0, 0, 0);
-        let group = ConsumerKey::group(0);
-        engine.client().store_offset(first, group, 0, Ack::Durable).wait().unwrap();
+        store_group_offset(&engine, 0);
         engine.close_blocking().unwrap();
-        let link = links.path().join(name);
-        let dir = scratch.path().join("streams/0/topics/0/partitions/0");
+        let link = links.join(name);
+        let dir = scratch.join("streams/0/topics/0/partitions/0");
         std::os::unix::fs::symlink(dir, &link).unwrap();
         (scratch, link)
     });
@@ -153,11 +124,13 @@ fn a_data_directory_equals_its_backup_until_more_messages_are_appended() {
     for has_journal in [false, true] {
         let (scratch, engine) = populated_engine(has_journal);
         let backup = ScratchDir::new();
-        engine.client().backup(backup.path()).wait().unwrap();
-        let diff = || dump([Path::new("diff"), scratch.path(), backup.path()]);
-        assert_eq!(diff().expect_exit(0).out, "identical logs in 8 partitions; 8 messages match\n");
-        (0..2).for_each(|_| append(&engine, 1, "x"));
-        let out = diff().expect_exit(1).out;
+        engine.client().backup(&*backup).wait().unwrap();
+        assert_eq!(
+            diff("", &scratch, &backup, 0).out,
+            "identical logs in 8 partitions; 8 messages match\n"
+        );
+        (0..2).for_each(|_| append(&engine, 1, b"x", Ack::Durable));
+        let out = diff("", &scratch, &backup, 1).out;
         assert!(out.contains("partitions/1 (shop/orders): offsets 1 to 2 are only in A"), "{out}");
     }
 }
@@ -170,8 +143,7 @@ fn diff_lists_the_differing_offset_ranges_of_each_partition() {
     Segment::new(0, 2, &[2, 1, 2]).write(&a, "partitions/0");
     Segment::new(0, 2, &[2, 5]).write(&b, "partitions/0");
     Segment::new(1, 0, &[1]).write(&b, "partitions/1");
-    let document =
-        dump([Path::new("diff"), Path::new("--json"), a.path(), b.path()]).expect_exit(1).json();
+    let document = diff("--json", &a, &b, 1).json();
     assert_matches_schema(&document, "diff");
     let range = |kind, from, to| json!({"kind": kind, "from": from, "to": to});
     let first = [range("only_in_a", 0, 2), range("different", 4, 7), range("only_in_b", 7, 9)];

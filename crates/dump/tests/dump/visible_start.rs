@@ -3,17 +3,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
+use corelog::{Ack, Message, PartitionId};
 use corelog_format::tier::{MANIFEST_COPY_FILE, PublishedManifest, manifest_key};
 use corelog_format::{PartitionManifest, SLOT_LEN, index_file_name, segment_file_name};
 use serde_json::{Value, json};
 
 use crate::bucket::unpack_tiered_fixture;
+use crate::engine::{open_with_journal, store_group_offset, with_topic};
 use crate::follow::FollowProcess;
-use crate::schema::assert_matches_schema;
-use crate::support::{RunOutput, ScratchDir, Segment, dump, with_path};
-
-const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
+use crate::schema::run_json;
+use crate::support::{PARTITION_DIR, ScratchDir, Segment, dump, run, try_run};
 
 /// A segment of two batches with three messages each.
 fn segment(base: u64) -> Segment {
@@ -26,7 +25,7 @@ fn partition(start: u64) -> (ScratchDir, PathBuf) {
     for base in [0, 6, 12] {
         segment(base).write(&scratch, PARTITION_DIR);
     }
-    let dir = scratch.path().join(PARTITION_DIR);
+    let dir = scratch.join(PARTITION_DIR);
     let last = segment(12);
     fs::write(dir.join("manifest"), last.manifest_with_mark_at(last.bytes.len())).unwrap();
     store_start(&dir, start);
@@ -57,21 +56,6 @@ fn damage_batch(dir: &Path, base: u64, batch: usize) {
     fs::write(dir.join(segment_file_name(base)), damaged.bytes).unwrap();
 }
 
-fn run(command: &str, path: &Path, code: i32) -> RunOutput {
-    dump(with_path(&Vec::from_iter(command.split(' ')), path)).expect_exit(code)
-}
-
-/// Runs `command` with `--json`, and checks the output against its schema.
-fn run_json(command: &str, path: &Path, code: i32) -> Value {
-    let document = run(&format!("{command} --json"), path, code).json();
-    assert_matches_schema(&document, command.split(' ').next().unwrap());
-    document
-}
-
-fn offsets(output: &RunOutput) -> Vec<u64> {
-    output.json_lines().iter().map(|row| row["offset"].as_u64().unwrap()).collect()
-}
-
 /// Asserts that every command that reads messages finds exactly those from `start` to `end`.
 fn assert_messages(path: &Path, start: u64, end: u64) {
     let follow = format!("follow --from start --messages --ndjson --limit {}", end - start);
@@ -82,7 +66,7 @@ fn assert_messages(path: &Path, start: u64, end: u64) {
         "extract --format ndjson",
     ];
     for command in commands.into_iter().chain((start < end).then_some(&*follow)) {
-        let mut found = offsets(&run(command, path, 0));
+        let mut found = run(command, path, 0).numbers("offset");
         found.sort_unstable();
         assert_eq!(found, Vec::from_iter(start..end), "{command}");
     }
@@ -98,20 +82,23 @@ fn readers_begin_at_the_start() {
     }
     let (_scratch, dir) = partition(10);
     let output = run("show --messages --ndjson --offset 2..12", &dir, 0);
-    assert_eq!(offsets(&output), [10, 11]);
+    assert_eq!(output.numbers("offset"), [10, 11]);
     assert!(output.err.contains("offsets 2 to 9 are no longer retained"), "{output:?}");
     assert_eq!(run("show --offset 9..10", &dir, 0).out, "");
     let elsewhere = ScratchDir::new();
-    let export = elsewhere.path().join("export");
+    let export = elsewhere.join("export");
     run(&format!("extract -o {}", export.display()), &dir, 0);
-    assert_eq!(offsets(&run("show --messages --ndjson", &export, 0)), Vec::from_iter(10..18));
+    assert_eq!(
+        run("show --messages --ndjson", &export, 0).numbers("offset"),
+        Vec::from_iter(10..18)
+    );
 }
 
 #[test]
 fn merged_partitions_each_have_their_own_start() {
     let [(_a, a), (_b, b)] = [16, 17].map(partition);
     let output = dump([Path::new("show"), "--ndjson".as_ref(), "--tail=9".as_ref(), &a, &b]);
-    assert_eq!(offsets(&output.expect_exit(0)), [16, 17, 17]);
+    assert_eq!(output.expect_exit(0).numbers("offset"), [16, 17, 17]);
 }
 
 #[test]
@@ -137,32 +124,28 @@ fn a_named_file_and_a_partition_with_a_damaged_manifest_have_no_start() {
 #[test]
 fn a_start_in_journaled_batches_applies_to_readers_and_lag() {
     let scratch = ScratchDir::new();
-    let builder = Engine::builder(scratch.path()).shards(1);
-    let engine = builder.journal(true).journal_bytes(256 << 10).journal_above(0).open().unwrap();
+    let engine = with_topic(open_with_journal(&scratch, true), 1);
     let client = engine.client();
     let id = PartitionId::new(0, 0, 0);
-    client.catalog().create_stream("s").wait().unwrap();
-    let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
-    client.catalog().create_topic("s", "t", config).wait().unwrap();
     for _ in 0..3 {
-        let mut batch = BatchBuilder::new();
-        (0..3).for_each(|_| batch.push(Message::new(b"m")).unwrap());
-        client.append(id, batch.finish().unwrap(), Ack::Durable).wait().unwrap();
+        client
+            .append_messages(id, [b"m"; 3].map(|it| Message::new(it)), Ack::Durable)
+            .wait()
+            .unwrap();
     }
-    let group = corelog::consumers::ConsumerKey::group(0);
-    client.store_offset(id, group, 1, Ack::Durable).wait().unwrap();
+    store_group_offset(&engine, 1);
     client.delete_before(id, 4).wait().unwrap();
     let crashed = ScratchDir::new();
-    corelog_testkit::copy_consistent_snapshot(scratch.path(), crashed.path());
+    corelog_testkit::copy_consistent_snapshot(&scratch, &crashed);
 
-    assert_messages(crashed.path(), 4, 9);
-    assert_eq!(run_json("ls", crashed.path(), 0)["backlogs"][0]["journal_only"]["first_offset"], 4);
+    assert_messages(&crashed, 4, 9);
+    assert_eq!(run_json("ls", &crashed, 0)["backlogs"][0]["journal_only"]["first_offset"], 4);
     for (stored, start) in [(4, 4), (9, 9), (30, 9)] {
-        store_start(&crashed.path().join(PARTITION_DIR), stored);
-        let row = &run_json("offsets", crashed.path(), 0)["offsets"][0];
+        store_start(&crashed.join(PARTITION_DIR), stored);
+        let row = &run_json("offsets", &crashed, 0)["offsets"][0];
         let found = json!([row["first_offset"], row["next_offset"], row["lag"]]);
         assert_eq!(found, json!([start, 9, 9 - start]));
-        assert_eq!(run_json("verify", crashed.path(), 0)["partitions"][0]["visible_start"], start);
+        assert_eq!(run_json("verify", &crashed, 0)["partitions"][0]["visible_start"], start);
     }
 }
 
@@ -182,9 +165,9 @@ fn follow_prints_the_offsets_that_an_engine_assigns_after_lowering_the_start() {
 fn diff_compares_only_visible_messages() {
     let [(_a, a), (_b, b), (_c, c)] = [10, 10, 7].map(partition);
     damage_batch(&b, 0, 0);
-    let diff = |other: &Path, code| run_json(&format!("diff {}", a.display()), other, code);
-    assert_eq!(diff(&b, 0)["partitions"][0]["identical_messages"], 8);
-    let document = diff(&c, 1);
+    let diff_with = |other: &Path, code| run_json(&format!("diff {}", a.display()), other, code);
+    assert_eq!(diff_with(&b, 0)["partitions"][0]["identical_messages"], 8);
+    let document = diff_with(&c, 1);
     let report = &document["partitions"][0];
     assert_eq!(report["differences"], json!([{"kind": "only_in_b", "from": 7, "to": 10}]));
     assert_eq!(json!([report["identical_messages"], document["shared_equal"]]), json!([8, true]));
@@ -245,7 +228,7 @@ fn repair_keeps_the_start_even_above_the_end() {
 #[test]
 fn the_published_start_applies_to_the_bucket_and_to_evicted_messages() {
     let (scratch, bucket) = unpack_tiered_fixture();
-    let dir = scratch.path().join("closed").join(PARTITION_DIR);
+    let dir = scratch.join("closed").join(PARTITION_DIR);
     let incarnation = read_manifest(&dir).tiered.local.incarnation;
     for path in [dir.join(MANIFEST_COPY_FILE), bucket.join(manifest_key(incarnation))] {
         let stored = PublishedManifest::decode(&fs::read(&path).unwrap(), incarnation).unwrap();
@@ -266,7 +249,7 @@ fn the_published_start_applies_to_the_bucket_and_to_evicted_messages() {
 #[test]
 fn hex_names_the_start_in_a_manifest() {
     let (_scratch, dir) = partition(7);
-    let document = dump(with_path(&["hex", "--json", "--at", "0"], &dir.join("manifest"))).json();
+    let document = try_run("hex --json --at 0", &dir.join("manifest")).json();
     assert_eq!(crate::hex::fields_named(&document, "visible_start")[0]["value"], "7");
     assert_eq!(crate::hex::fields_named(&document, "log_start")[0]["value"], "0");
 }
@@ -284,5 +267,5 @@ fn a_partition_whose_messages_were_all_deleted_gets_a_notice() {
     }
     let scratch = ScratchDir::new();
     Segment::new(0, 7, &[]).write(&scratch, ".");
-    assert!(run("show", scratch.path(), 0).err.contains("all 7 were deleted"));
+    assert!(run("show", &scratch, 0).err.contains("all 7 were deleted"));
 }

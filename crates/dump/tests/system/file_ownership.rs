@@ -3,14 +3,14 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 
-use crate::support::{ScratchDir, Segment, dump, with_path};
+use crate::support::{ScratchDir, Segment, run};
 
 #[test]
 fn a_repair_as_root_keeps_owner_and_mode() {
     let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[1, 1, 1]);
     segment.write(&scratch, "p");
-    let dir = scratch.path().join("p");
+    let dir = scratch.join("p");
     let log = dir.join("00000000000000000000.log");
     let mut bytes = fs::read(&log).unwrap();
     bytes[segment.batch_ranges[1].end - 1] ^= 1;
@@ -22,7 +22,7 @@ fn a_repair_as_root_keeps_owner_and_mode() {
         chown(&path, Some(1234), Some(5678)).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(mode(&path))).unwrap();
     }
-    dump(with_path(&["repair", "--apply"], &dir)).expect_exit(0);
+    run("repair --apply", &dir, 0);
     assert!(dir.join("00000000000000000002.log").exists());
     for path in all() {
         let metadata = path.metadata().unwrap();
