@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Stdio};
 
 use corelog_testkit::wait::until;
-use rustix::fs::{FlockOperation, flock};
 use rustix::io::ioctl_fionread;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::Value;
@@ -106,7 +105,7 @@ impl ActiveSegment {
         fs::create_dir_all(dir).expect("created");
         let path = dir.join(format!("{first_offset:020}.log"));
         let file = File::create_new(&path).expect("created");
-        flock(&file, FlockOperation::LockExclusive).expect("locked");
+        file.lock().expect("locked");
         file.set_len(1 << 20).expect("allocated");
         ActiveSegment { file, path, written_bytes: 0 }
     }

@@ -5,7 +5,6 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use corelog_format::{BatchHeader, JOURNAL_BYTES_MAX, JournalHead};
-use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
 
 use crate::follow::FollowProcess;
@@ -269,7 +268,7 @@ fn a_locked_journal_tolerates_writes_in_flight_but_not_corruption() {
     data.journal.head.synced = 2 * 4096;
     let engine = File::open(data.write_journal()).unwrap();
     assert_eq!(data.journal_report(1)["verdict"], "corrupt");
-    flock(&engine, FlockOperation::LockExclusive).unwrap();
+    engine.lock().unwrap();
     let report = data.journal_report(0);
     assert_eq!((&report["state"], &report["record_count"]), (&json!("live"), &json!(2)));
     data.journal.flip_bit_in_group(1, 400);

@@ -7,7 +7,6 @@ use std::process::{Command, Stdio};
 
 use corelog_format::{ConsumerKind, OffsetEntry, OffsetTable, SLOT_LEN};
 use corelog_testkit::wait::until;
-use rustix::fs::{FlockOperation, flock};
 
 use crate::support::{
     PARTITION_DIR, ScratchDir, Segment, command_on, dump_command, lock,
@@ -18,8 +17,7 @@ use crate::support::{
 /// descriptors, and so its locks, until it calls exec.
 fn wait_until_unlocked(path: &Path) {
     let other = File::open(path).expect("opened");
-    let try_lock = || flock(&other, FlockOperation::NonBlockingLockExclusive).err();
-    until("the lock is free", try_lock, Option::is_none);
+    until("the lock is free", || other.try_lock().err(), Option::is_none);
 }
 
 #[test]
@@ -94,7 +92,7 @@ fn a_missed_lock_causes_no_finding_about_consumer_offsets() {
     };
     let engine = lock_data_dir(&scratch);
     assert!(!has_finding());
-    flock(&engine, FlockOperation::Unlock).expect("unlocked");
+    engine.unlock().expect("unlocked");
     assert!(has_finding());
 }
 
@@ -120,7 +118,7 @@ fn the_table_of_locks_is_not_read_for_each_partition() {
     let _engine = lock_data_dir(&scratch);
     let _others = Vec::from_iter((0..400).map(|_| {
         let file = File::open(&*scratch).expect("opened");
-        flock(&file, FlockOperation::LockShared).expect("locked");
+        file.lock_shared().expect("locked");
         file
     }));
     let table_bytes = std::fs::read("/proc/locks").expect("read").len();

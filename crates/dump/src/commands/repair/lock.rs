@@ -1,11 +1,10 @@
 //! Ensures that no other process uses a partition. A dry run only checks the engine's locks, while
 //! `--apply` takes them.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use corelog_format::names;
-use rustix::fs::FlockOperation;
 
 use crate::failure::Failure;
 use crate::scan::metadata_files;
@@ -23,7 +22,7 @@ impl Drop for HeldFileLocks {
     /// until it calls `exec`.
     fn drop(&mut self) {
         for file in self.files.iter().rev() {
-            let _ = rustix::fs::flock(file, FlockOperation::Unlock);
+            let _ = file.unlock();
         }
     }
 }
@@ -62,10 +61,10 @@ pub(crate) fn take_or_check_locks(
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             Err(error) => return Err(Failure::io(&path, "open")(error)),
         };
-        match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        match file.try_lock() {
             Ok(()) => locks.files.push(file),
-            Err(rustix::io::Errno::WOULDBLOCK) => return Ok(Err(path)),
-            Err(errno) => return Err(Failure::io(&path, "lock")(errno.into())),
+            Err(TryLockError::WouldBlock) => return Ok(Err(path)),
+            Err(TryLockError::Error(error)) => return Err(Failure::io(&path, "lock")(error)),
         }
     }
     Ok(Ok(locks))

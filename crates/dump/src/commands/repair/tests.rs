@@ -128,19 +128,12 @@ fn create_partition(scenario: &DamageScenario) -> TempPartition {
 
 /// Runs a repair that is interrupted once `steps` steps have passed. Returns whether it completed.
 fn try_repair_with_step_limit(scratch: &TempPartition, steps: usize) -> bool {
-    let mut left = steps;
-    let done = apply::apply_and_list_quarantined(
-        &scratch.partition(),
-        &scratch.plan(),
-        &mut |_| match left {
-            0 => Err(Failure::unusable_path(scratch.0.path(), "ends here")),
-            _ => {
-                left -= 1;
-                Ok(())
-            }
-        },
-    );
-    done.is_ok()
+    let mut allowed = 0..steps;
+    let interruption = || Failure::unusable_path(scratch.0.path(), "ends here");
+    apply::apply_and_list_quarantined(&scratch.partition(), &scratch.plan(), &mut |_| {
+        allowed.next().map(drop).ok_or_else(interruption)
+    })
+    .is_ok()
 }
 
 #[test]
@@ -149,7 +142,6 @@ fn a_repair_interrupted_at_any_step_loses_nothing_and_can_be_rerun() {
         let name = scenario.name;
         let uninterrupted = create_partition(&scenario);
         assert!(try_repair_with_step_limit(&uninterrupted, usize::MAX), "{name}");
-        let after: Vec<_> = scenario.expected.iter().collect();
         let logs: Vec<(u64, u64)> = uninterrupted
             .files_except_manifest()
             .iter()
@@ -158,7 +150,7 @@ fn a_repair_interrupted_at_any_step_loses_nothing_and_can_be_rerun() {
                 Some((first, (bytes.len() / BATCH_BYTES) as u64))
             })
             .collect();
-        assert_eq!(logs.iter().collect::<Vec<_>>(), after, "{name}");
+        assert_eq!(logs, scenario.expected, "{name}");
         assert!(uninterrupted.plan().is_empty(), "{name}: {:?}", uninterrupted.plan());
         let mut steps = 0;
         loop {
@@ -287,7 +279,7 @@ fn a_partition_locked_by_another_process_is_not_repaired() {
     let scratch = create_partition(&scenarios()[0]);
     let path = scratch.0.path().join(segment_file_name(0));
     let engine = fs::File::open(&path).expect("opened");
-    rustix::fs::flock(&engine, rustix::fs::FlockOperation::LockExclusive).expect("locked");
+    engine.lock().expect("locked");
     let files = scratch.files_except_manifest();
     for apply in [false, true] {
         let outcome = repair_partition(
