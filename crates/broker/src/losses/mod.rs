@@ -17,6 +17,10 @@ use crate::backup::{offline, socket};
 /// The engine stops listing at this many losses, so a list of this length may be incomplete.
 const LISTED_LOSSES_MAX: usize = 1000;
 const RETRY_ADVICE: &str = "Run this again once the causes above are resolved";
+const ONLY_KNOWN_DAMAGE_NOTICE: &str = "This list may be partial: it has only the damage that is \
+    known so far. Add --full to verify every message of every partition.";
+const LIST_AT_LIMIT_NOTICE: &str = "This list is at its limit, so it may be partial. Resolve these \
+    losses, and run this again for the rest.";
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The options of `corelog-broker losses`.
@@ -140,6 +144,12 @@ fn list_and_accept_losses(
     let unverified = rows.iter().filter(|row| row.kind == LossStatus::Unverified).count();
     rows.retain(|row| row.kind == LossStatus::Lost);
     rows.dedup_by(|one, other| one.id == other.id);
+    if !options.full && rows.len() + unverified > 0 {
+        print(ONLY_KNOWN_DAMAGE_NOTICE);
+    }
+    if rows.len() >= LISTED_LOSSES_MAX {
+        print(LIST_AT_LIMIT_NOTICE);
+    }
     if !rows.is_empty() {
         if options.accept.is_empty() {
             return Err(loss_error(format!(

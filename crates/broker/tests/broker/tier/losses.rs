@@ -131,6 +131,28 @@ fn polls_skip_lost_messages_only_after_the_operator_accepts_their_loss() {
 }
 
 #[test]
+fn a_list_without_the_damage_of_unread_partitions_says_how_to_complete_it() {
+    let fixture = fixture_without_tiering();
+    let mut broker = fixture.start_broker("data", "");
+    create_test_topic(&mut broker.client, 2, &options_block(&[("segment_size", "1MiB")]));
+    broker.send_messages(0..5);
+    for offset in 0..5 {
+        let payload = super::quarter_segment_payload(offset);
+        assert_eq!(send(&mut broker.client, &partition_selector(1), &[&payload]).status(), 0);
+    }
+    broker.process.terminate();
+    let first = segment_path(&fixture, 0);
+    corrupt_message(&first, 0);
+    corrupt_message(&first.parent().unwrap().with_file_name(format!("1/{:020}.log", 0)), 0);
+    let mut broker = fixture.start_broker("data", "");
+    assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![], STATUS_CANNOT_READ));
+    let known = assert_command_result(&fixture, "data", "losses", 1, "unresolved losses: 1");
+    assert!(known.contains("may be partial") && known.contains("Add --full"), "{known}");
+    let all = assert_command_result(&fixture, "data", "losses --full", 1, "unresolved losses: 2");
+    assert!(!all.contains("may be partial"), "{all}");
+}
+
+#[test]
 fn a_running_broker_can_accept_the_loss_of_a_directory() {
     let fixture = fixture_without_tiering();
     let mut broker = fixture.start_broker("data", "");
@@ -359,7 +381,7 @@ fn a_tail_truncated_by_recovery_is_listed_as_a_loss_until_the_operator_accepts_i
         match first {
             "losses --full" => assert_command_result(&fixture, "data", first, 1, ": truncated"),
             _ => assert_command_result(&fixture, "data", first, 0, "tail_altered"),
-        }
+        };
         assert_command_result(&fixture, "data", "losses", 1, "truncated 4 or more messages");
         let _broker = fixture.start_broker("data", "");
         assert_command_result(

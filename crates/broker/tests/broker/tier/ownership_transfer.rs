@@ -10,6 +10,7 @@ use crate::launch::launcher_without_args;
 use crate::messages::{create_test_topic, options_block, partition_selector, send};
 
 /// Runs a command on the directory `data`, and checks its exit status and part of its output.
+/// Returns the output.
 #[track_caller]
 pub(super) fn assert_command_result(
     fixture: &TierFixture,
@@ -17,7 +18,7 @@ pub(super) fn assert_command_result(
     flags: &str,
     status: i32,
     expected: &str,
-) {
+) -> String {
     let exit = launcher_without_args()
         .working_dir(&fixture.dir)
         .args(["--data", data])
@@ -27,6 +28,7 @@ pub(super) fn assert_command_result(
         .run_to_exit()
         .assert_code_and_output(status, expected);
     assert!(!exit.combined_output().contains("tier_not_configured"), "{exit}");
+    exit.combined_output()
 }
 
 #[test]

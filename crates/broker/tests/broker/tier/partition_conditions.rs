@@ -118,9 +118,9 @@ fn apply_remedy(fixture: &TierFixture, condition: Condition, remedy: &str) {
                 "kept the local messages",
             );
         }
-        "tier take-over" => assert_command_result(fixture, "data", remedy, 0, "next offset 8"),
+        "tier take-over" => _ = assert_command_result(fixture, "data", remedy, 0, "next offset 8"),
         "corelog-broker losses" => {
-            assert_command_result(fixture, "data", "losses --accept all --yes", 0, "Accepted")
+            assert_command_result(fixture, "data", "losses --accept all --yes", 0, "Accepted");
         }
         _ => {}
     }
