@@ -1,40 +1,38 @@
-//! The broker's configuration, and the handle that starts, drains and stops it.
+//! The handle that starts, drains and stops a broker.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog::consumers::OnGap;
 use corelog::error::OpenError;
-use corelog::internal::{CloseError, RunError, raise_soft_limits};
-use corelog::machine::{DirectIo, Resources, Runtime};
+use corelog::internal::{CloseError, raise_soft_limits};
+use corelog::machine::Resources;
 use corelog_cluster::Node;
 use futures_lite::future::block_on;
 
 use crate::backup;
-use crate::cluster::{self, ClusterError, ClusterOptions, UnstartedNode};
-use crate::credentials::{self, Authenticator, Hasher, PasswordFileError};
+use crate::cluster::{self, UnstartedNode};
+use crate::credentials::{self, Authenticator, Hasher};
 use crate::data_location;
 use crate::health::Supervisor;
-use crate::limits::{ClientsMay, HeapTrimmer, MemoryPlan};
+use crate::limits::{HeapTrimmer, MemoryPlan};
 use crate::log::EventLogger;
 use crate::net::listener;
 use crate::net::poller::SocketPoller;
 use crate::net::port::BoundPort;
-use crate::net::tls::{Certificate, CertificateWatcher, TlsError};
+use crate::net::tls::CertificateWatcher;
 use crate::private_dir;
 use crate::root_user::{ROOT_ID, RootPassword};
 use crate::scrape::MetricsServer;
 use crate::serve::ShardServer;
 use crate::shared_state::{SecurityState, SharedState};
-use crate::tier::{self, TierOptions};
-use crate::users::{self, UserStore, UsersFileError};
+use crate::users::{self, UserStore};
+use crate::{Config, Error, tier};
 use corelog::repair::{ScrubOptions, Scrubber};
-use corelog::{Ack, Engine, EngineBuilder, Limits, Pinning, ShardContext};
+use corelog::{Engine, EngineBuilder, ShardContext};
 
 /// The interval at which a drain checks whether all connections have closed.
 const CONNECTION_DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -44,176 +42,6 @@ const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The upper bound on queued logins. Each connection queues at most one.
 const QUEUED_LOGINS_MAX: usize = 1 << 16;
-
-/// The configuration of a broker.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct Config {
-    /// The engine's data directory.
-    pub data: PathBuf,
-    /// Where clients connect, over TCP. Port 0 lets the kernel choose. Default 127.0.0.1:8090.
-    pub listen: SocketAddr,
-    /// The root user's password. It applies at the first start, and whenever this value has changed.
-    /// `None`, the default, uses the stored password, or generates one if none is stored.
-    pub password: Option<RootPassword>,
-    /// The number of shards. `None`, the default, means one per CPU.
-    pub shards: Option<usize>,
-    /// The CPUs that shards may run on, by number; `None` for all, the default.
-    pub cpus: Option<Vec<usize>>,
-    /// Whether each shard is pinned to a CPU. Default [`Pinning::Auto`].
-    pub pin: Pinning,
-    /// What to do on a file system that does not support O_DIRECT. By default the broker uses the
-    /// page cache there.
-    pub direct_io: DirectIo,
-    /// The I/O runtime of the shards. `None`, the default, selects [`Runtime::best_available`] at
-    /// each start.
-    pub runtime: Option<Runtime>,
-    /// The memory that defaults are scaled to, in bytes, if it is less than the machine and the cgroup
-    /// allow. Default `None`.
-    pub memory_limit: Option<usize>,
-    /// Make the buffer pools resident at startup: see [`EngineBuilder::prefault`]. Default false.
-    pub prefault: bool,
-    /// The level at which a single broker acknowledges a send. A topic with `enforce_fsync` raises it
-    /// to `Durable`, which is the default.
-    pub acknowledge: Ack,
-    /// How soon every message becomes durable: see [`EngineBuilder::sync_interval`]. Default 5 s.
-    pub sync_interval: Option<Duration>,
-    /// The engine's resource limits.
-    pub engine: Limits,
-    /// The resource limits and timeouts for clients.
-    pub clients: ClientsMay,
-    /// The address that serves metrics over HTTP. `None`, the default, disables the endpoint.
-    pub metrics: Option<SocketAddr>,
-    /// How many topics get their own size series, and how many get their own traffic series. All
-    /// other topics share one series. Default 1,000.
-    pub metrics_topics: usize,
-    /// Polls continue after damaged messages without waiting for a repair. Default false.
-    pub skip_damage: bool,
-    /// Retention also deletes messages that consumers have not read. Default false.
-    pub retention_ignores_consumers: bool,
-    /// Raise the process's soft limits on open files and locked memory. Default false; the
-    /// `corelog-broker` program sets it.
-    pub raise_soft_limits: bool,
-    /// Call [`trim_heap`](corelog::internal::trim_heap) near the memory limit. Default false; the
-    /// `corelog-broker` program sets it.
-    pub trim_heap: bool,
-    /// Size the engine's cache from the available memory: see [`EngineBuilder::grow_cache`]. Default
-    /// false; the `corelog-broker` program sets it unless `engine_cache_bytes` is given.
-    pub grow_cache: bool,
-    /// Whether each shard has a journal: see [`EngineBuilder::journal`]. `None`, the default, creates
-    /// it on demand.
-    pub journal: Option<bool>,
-    /// The size of each journal. `None`, the default, uses the default of
-    /// [`EngineBuilder::journal_bytes`].
-    pub journal_bytes: Option<usize>,
-    /// Serve before the partitions are opened: see [`EngineBuilder::open_lazily`]. `None`, the default,
-    /// follows `journal`.
-    pub open_lazily: Option<bool>,
-    /// A PEM file with the certificate chain, the broker's own first. With it and `tls_key`, clients must
-    /// use TLS. Default `None`.
-    pub tls_cert: Option<PathBuf>,
-    /// A PEM file with the unencrypted private key. Default `None`.
-    pub tls_key: Option<PathBuf>,
-    /// Allows `listen` and the cluster's address to be beyond loopback without TLS. Default false.
-    pub allow_plaintext: bool,
-    /// Tiered storage. Off by default.
-    pub tier: TierOptions,
-    /// How long a poll waits for the object store before it fails. Default 10 s.
-    pub tier_poll_timeout: Duration,
-    /// How often all data is verified; `None` for only on command. Default one week.
-    pub scrub_every: Option<Duration>,
-    /// The read rate of all scrubs. By default, only scheduled ones are limited, to 16 MiB per second.
-    pub scrub_bytes_per_second: Option<usize>,
-    /// Replication. Off by default.
-    pub cluster: ClusterOptions,
-    /// The keys of the options that were set explicitly. These are not scaled to the machine, even
-    /// if they equal their defaults.
-    pub(crate) explicitly_set_options: Vec<&'static str>,
-}
-
-impl Config {
-    /// Returns the default configuration for the data directory `data`.
-    pub fn new(data: impl Into<PathBuf>) -> Config {
-        Config {
-            data: data.into(),
-            listen: SocketAddr::from(([127, 0, 0, 1], 8090)),
-            password: None,
-            shards: None,
-            cpus: None,
-            pin: Pinning::default(),
-            direct_io: DirectIo::default(),
-            runtime: None,
-            memory_limit: None,
-            prefault: false,
-            acknowledge: Ack::Durable,
-            sync_interval: Some(EngineBuilder::DEFAULT_SYNC_INTERVAL),
-            engine: Limits::default(),
-            clients: ClientsMay::default(),
-            metrics: None,
-            metrics_topics: 1000,
-            skip_damage: false,
-            retention_ignores_consumers: false,
-            raise_soft_limits: false,
-            trim_heap: false,
-            grow_cache: false,
-            journal: None,
-            journal_bytes: None,
-            open_lazily: None,
-            tls_cert: None,
-            tls_key: None,
-            allow_plaintext: false,
-            tier: TierOptions::default(),
-            tier_poll_timeout: Duration::from_secs(10),
-            scrub_every: ScrubOptions::default().every,
-            scrub_bytes_per_second: None,
-            cluster: ClusterOptions::default(),
-            explicitly_set_options: Vec::new(),
-        }
-    }
-
-    pub(crate) fn load_certificate(&self) -> Result<Option<Certificate>, TlsError> {
-        Certificate::load(self.tls_cert.as_deref(), self.tls_key.as_deref())
-    }
-
-    /// Fails if other hosts could connect without TLS, although that is not allowed.
-    pub(crate) fn check_encryption(&self) -> Result<(), StartError> {
-        let is_exposed = |address: &SocketAddr| {
-            !self.allow_plaintext && !address.ip().to_canonical().is_loopback()
-        };
-        let clients = self.tls_cert.is_none().then_some(self.listen);
-        let peers = self.cluster.listen.filter(|_| self.cluster.tls_ca.is_none());
-        match (clients.filter(is_exposed), peers.filter(is_exposed)) {
-            (Some(address), _) => Err(StartError::Plaintext(address, "tls_cert and tls_key")),
-            (_, Some(address)) => Err(StartError::Plaintext(address, "cluster_tls_ca")),
-            (None, None) => Ok(()),
-        }
-    }
-
-    pub(crate) fn engine_builder(&self, mut resources: Resources) -> EngineBuilder {
-        resources.memory_bytes =
-            resources.memory_bytes.min(self.memory_limit.unwrap_or(usize::MAX));
-        let explicit =
-            self.explicitly_set_options.iter().filter_map(|key| key.strip_prefix("engine_"));
-        let builder = Engine::builder(&self.data)
-            .resources(explicit.fold(resources, Resources::keeping))
-            .limits(self.engine.clone())
-            .grow_cache(self.grow_cache)
-            .prefault(self.prefault)
-            .sync_interval(self.sync_interval)
-            .state_machine(self.cluster.listen.is_some() || corelog_cluster::is_member(&self.data))
-            .accept_journal_loss(corelog_cluster::is_member(&self.data))
-            .open_lazily(self.open_lazily.or(self.journal).unwrap_or(false))
-            .pinning(self.pin)
-            .direct_io(self.direct_io)
-            .on_gap(if self.skip_damage { OnGap::Skip } else { OnGap::SkipRepaired })
-            .retention_ignores_consumers(self.retention_ignores_consumers);
-        let builder = self.shards.into_iter().fold(builder, EngineBuilder::shards);
-        let builder = self.runtime.into_iter().fold(builder, EngineBuilder::runtime);
-        let builder = self.journal.into_iter().fold(builder, EngineBuilder::journal);
-        let builder = self.journal_bytes.into_iter().fold(builder, EngineBuilder::journal_bytes);
-        self.cpus.clone().into_iter().fold(builder, EngineBuilder::cpus)
-    }
-}
 
 /// A running broker. Dropping it stops it without draining connections or reporting errors.
 #[must_use = "dropping the broker stops it"]
@@ -236,81 +64,37 @@ pub struct Broker {
     listener_stop_senders: Vec<oneshot::Sender<()>>,
 }
 
-/// Why a broker failed to start. Nothing is left running.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum StartError {
-    /// The engine failed to open.
-    #[error("{0}")]
-    Engine(#[source] OpenError),
-    /// Binding or listening failed.
-    #[error("cannot listen on {address}: {error}; choose another address with --{option}")]
-    Listen {
-        /// The address.
-        address: SocketAddr,
-        /// The option that sets the address.
-        option: &'static str,
-        /// The cause.
-        #[source]
-        error: io::Error,
-    },
-    /// A limit is out of range.
-    #[error("{name}: {why}")]
-    Limit {
-        /// The name of the limit's field in [`ClientsMay`].
-        name: &'static str,
-        /// The given value and the allowed range.
-        why: String,
-    },
-    /// The hash of the root user's password cannot be read or stored.
-    #[error("{0}")]
-    Password(#[source] PasswordFileError),
-    /// The users cannot be read.
-    #[error("{0}")]
-    Users(#[source] UsersFileError),
-    /// The certificate or its key cannot be used.
-    #[error("{0}")]
-    Tls(#[source] TlsError),
-    /// The address for clients or peers is beyond loopback, and neither `allow_plaintext` nor the
-    /// named TLS options are set.
-    #[error(
-        "listening on {0} without TLS would expose passwords and messages; set {1}, or on a \
-         trusted network allow_plaintext (CORELOG_ALLOW_PLAINTEXT=true)"
-    )]
-    Plaintext(SocketAddr, &'static str),
-    /// The object store cannot be set up.
-    #[error("{0}")]
-    Tier(#[source] corelog_tier::OpenError),
-    /// The node of a cluster cannot start.
-    #[error("{0}")]
-    Cluster(#[source] ClusterError),
-    /// A shard failed to start its listener.
-    #[error("{0}")]
-    Shard(#[source] RunError),
-    /// A helper thread failed to start.
-    #[error("cannot start a thread: {0}; check RLIMIT_NPROC and the cgroup's pids.max")]
-    Thread(#[source] io::Error),
+/// The error for a helper thread that failed to start.
+fn thread_error(error: io::Error) -> String {
+    format!("cannot start a thread: {error}; check RLIMIT_NPROC and the cgroup's pids.max")
+}
+
+/// The error for an `address`, from this `option`, on which binding or listening failed.
+fn listen_error(address: SocketAddr, option: &str) -> impl FnOnce(io::Error) -> String {
+    move |error| {
+        format!("cannot listen on {address}: {error}; choose another address with --{option}")
+    }
 }
 
 impl Broker {
     /// Opens the engine and listens on every shard. Clients can connect when this returns.
     ///
     /// # Errors
-    /// See [`StartError`].
-    pub fn start(config: Config) -> Result<Broker, StartError> {
+    /// The broker did not start. Nothing is left running.
+    pub fn start(config: Config) -> Result<Broker, Error> {
         let mut client_limits = config.clients.clone();
-        client_limits.validate().map_err(|(name, why)| StartError::Limit { name, why })?;
-        let tls = config.load_certificate().map_err(StartError::Tls)?.map(Arc::new);
-        let credentials =
-            cluster::validate_and_load_credentials(&config).map_err(StartError::Cluster)?;
+        client_limits.validate().map_err(|(name, why)| format!("{name}: {why}"))?;
+        let tls = config.load_certificate()?.map(Arc::new);
+        let credentials = cluster::validate_and_load_credentials(&config)?;
         config.check_encryption()?;
-        let tier = config.tier.open().map_err(StartError::Tier)?;
-        let mut changes = if config.raise_soft_limits { raise_soft_limits() } else { Vec::new() };
+        let tier = config.tier.open()?;
+        let mut changes = if config.owns_process { raise_soft_limits() } else { Vec::new() };
         let mut resources = Resources::detect();
         let plan = MemoryPlan::new(&config, &resources, tier.as_ref());
         resources.memory_bytes = plan.engine_bytes;
-        let trimmer = config.trim_heap.then(|| HeapTrimmer::start(plan.heap_trim_threshold_bytes));
-        let trimmer = trimmer.transpose().map_err(StartError::Thread)?;
+        let trimmer =
+            config.owns_process.then(|| HeapTrimmer::start(plan.heap_trim_threshold_bytes));
+        let trimmer = trimmer.transpose().map_err(thread_error)?;
         if tier.is_some() {
             resources.open_files -= tier::RESERVED_DESCRIPTORS.min(resources.open_files / 4);
         }
@@ -319,21 +103,18 @@ impl Broker {
         }
         changes.extend(client_limits.reserve_descriptors(&mut resources));
         changes.iter().for_each(|change| EventLogger::default().log_limit_adjusted(change));
-        let listen_error =
-            |address, option| move |error| StartError::Listen { address, option, error };
+
         let port = BoundPort::bind(config.listen).map_err(listen_error(config.listen, "listen"))?;
         let bind = |address| TcpListener::bind(address).map_err(listen_error(address, "metrics"));
         let metrics = config.metrics.map(bind).transpose()?;
-        let metrics_server =
-            metrics.map(MetricsServer::start).transpose().map_err(StartError::Thread)?;
+        let metrics_server = metrics.map(MetricsServer::start).transpose().map_err(thread_error)?;
         // The restore may wait for a leader, so the metrics server must already respond to
         // `/health`.
-        cluster::restore_catalog_from_leader(&config, credentials.clone())
-            .map_err(StartError::Cluster)?;
+        cluster::restore_catalog_from_leader(&config, credentials.clone())?;
         let bind = |(address, credentials)| {
             let listener =
                 TcpListener::bind(address).map_err(listen_error(address, "cluster-listen"))?;
-            Ok(UnstartedNode { listener, credentials })
+            Ok::<_, String>(UnstartedNode { listener, credentials })
         };
         let pending_node = config.cluster.listen.zip(credentials).map(bind).transpose()?;
         let builder =
@@ -348,15 +129,14 @@ impl Broker {
             corelog::internal::durable::DATA_DIR_MODE,
             OpenError::Directory,
             || builder.open(),
-        )
-        .map_err(StartError::Engine)?;
+        )?;
         metrics_server.iter().for_each(|metrics_server| {
             metrics_server.set_recovery_complete(engine.opened().partitions)
         });
         data_location::warn_if_on_tmpfs_or_nested(&config.data, is_new);
         let is_member = engine.client().catalog().applied().is_some();
         if is_member && pending_node.is_none() {
-            return Err(StartError::Cluster(ClusterError::member_without_cluster_options(&config)));
+            return Err(cluster::member_without_cluster_options(&config));
         }
         if is_member {
             cluster::set_aside_damaged_credentials(&config.data);
@@ -364,7 +144,7 @@ impl Broker {
         let mut hasher = Hasher::default();
         // Load the users first, so that a failed start does not store a generated password that was
         // never shown.
-        let mut table = users::file::load(&config.data).map_err(StartError::Users)?;
+        let mut table = users::file::load(&config.data)?;
         // All members of a cluster share one replicated root password, so a member ignores the
         // configured one. If a member's password file is lost, it uses a temporary password until
         // it has recovered the file from the cluster. That is never a superseded one.
@@ -372,8 +152,7 @@ impl Broker {
         let may_apply = !is_member || is_lost && table.superseded_root_password().is_none();
         let given = config.password.as_ref().filter(|_| may_apply);
         let root_password =
-            credentials::resolve_root_password(&config.data, given, &mut table, &mut hasher)
-                .map_err(StartError::Password)?;
+            credentials::resolve_root_password(&config.data, given, &mut table, &mut hasher)?;
         let ignored = config.password.as_ref().filter(|_| !root_password.is_configured);
         if ignored.is_some_and(|ignored| !hasher.verify(Some(&root_password.hash), ignored.bytes()))
         {
@@ -382,8 +161,7 @@ impl Broker {
         let generated_password = root_password.generated.filter(|_| !is_member);
         let is_changed = root_password.replaced_stored_password;
         let table = table.with_root_password(root_password.hash);
-        let (users, users_writer) =
-            UserStore::start(&config.data, table).map_err(StartError::Thread)?;
+        let (users, users_writer) = UserStore::start(&config.data, table).map_err(thread_error)?;
         let start = |bound: UnstartedNode| {
             bound.start(
                 &config,
@@ -393,15 +171,15 @@ impl Broker {
                 users.replicated_record(),
             )
         };
-        let node = pending_node.map(start).transpose().map_err(StartError::Cluster)?;
+        let node = pending_node.map(start).transpose()?;
         node.iter().for_each(|node| users.enable_replication(node.cluster()));
         let authenticator = Authenticator::start(
             hasher,
-            client_limits.failed_logins,
+            client_limits.failed_logins as u32,
             client_limits.connections.min(QUEUED_LOGINS_MAX),
         );
         let security =
-            SecurityState { authenticator: authenticator.map_err(StartError::Thread)?, users, tls };
+            SecurityState { authenticator: authenticator.map_err(thread_error)?, users, tls };
         let shards = engine.shards();
         let budgets = plan.compute_budgets(
             &config,
@@ -424,26 +202,21 @@ impl Broker {
         shared.is_tiered = config.tier.location.is_some();
         shared.max_topics_in_metrics = metrics_server.as_ref().map(|_| config.metrics_topics);
         shared.tier = tier;
-        shared.tier_poll_timeout = config.tier_poll_timeout;
+        shared.tier_poll_timeout = config.tier.poll_timeout;
         shared.advertised_address = config.cluster.client_address;
         shared.cluster = node.as_ref().map(Node::cluster);
         let shared = Arc::new(shared);
         let supervisor =
-            Supervisor::start(engine.client(), Arc::clone(&shared)).map_err(StartError::Thread)?;
-        let watcher = shared
-            .tls
-            .clone()
-            .map(CertificateWatcher::start)
-            .transpose()
-            .map_err(StartError::Thread)?;
+            Supervisor::start(engine.client(), Arc::clone(&shared)).map_err(thread_error)?;
+        let watcher =
+            shared.tls.clone().map(CertificateWatcher::start).transpose().map_err(thread_error)?;
         let mut scrub = ScrubOptions::default();
         scrub.every = config.scrub_every;
         if let Some(limit) = config.scrub_bytes_per_second {
             scrub.bytes_per_second = limit as u64;
             scrub.limits_requested_passes = true;
         }
-        let scrubber =
-            Arc::new(Scrubber::start(&engine.client(), scrub).map_err(StartError::Thread)?);
+        let scrubber = Arc::new(Scrubber::start(&engine.client(), scrub).map_err(thread_error)?);
         let control_server =
             backup::ControlServer::start(engine.client(), Arc::clone(&scrubber), &shared);
         let mut broker = Broker {
@@ -485,7 +258,7 @@ impl Broker {
     ///
     /// # Errors
     /// The files cannot be used. The previous certificate and key stay in use.
-    pub fn reload_tls(&self) -> Result<(), TlsError> {
+    pub fn reload_tls(&self) -> Result<(), String> {
         let Some(certificate) = &self.shared.tls else { return Ok(()) };
         let events = &self.shared.events;
         certificate.reload(events).inspect_err(|error| events.log_tls_reload_failed(error))
@@ -555,7 +328,7 @@ impl Broker {
         }
     }
 
-    fn listen_on(&mut self, shard: usize, socket: OwnedFd) -> Result<(), StartError> {
+    fn listen_on(&mut self, shard: usize, socket: OwnedFd) -> Result<(), Error> {
         let client = self.engine.client();
         let shared = Arc::clone(&self.shared);
         let (stop, stopped) = oneshot::channel();
@@ -572,8 +345,8 @@ impl Broker {
             listener::spawn_migration_receiver(&server)?;
             listener::spawn_accept_loop(&server, socket)
         });
-        let started = block_on(started).map_err(StartError::Shard)?;
-        started.map_err(|error| StartError::Listen { address, option: "listen", error })
+        let started = block_on(started)?;
+        Ok(started.map_err(listen_error(address, "listen"))?)
     }
 }
 
@@ -581,6 +354,7 @@ impl Broker {
 mod tests {
     use std::sync::mpsc;
 
+    use corelog::machine::{DirectIo, Runtime};
     use corelog_testkit::broker::{BrokerHttpClient, Metrics};
 
     use super::*;

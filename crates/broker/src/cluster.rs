@@ -10,109 +10,78 @@ use corelog::Client;
 use corelog::internal::format::names;
 use corelog::internal::proven;
 use corelog::machine::Runtime;
-use corelog_cluster::{
-    Action, Addresses, CommandError, Credentials, CredentialsError, Node, Options, Record, Status,
-};
+use corelog_cluster::{Action, Addresses, Credentials, Node, Options, Record, Status};
 use rustix::io::Errno;
 
+use crate::config::{time, time_text};
 use crate::net::tls::Certificate;
-use crate::{Config, credentials, users};
+use crate::{Config, Error, credentials, users};
 
 /// The number of file descriptors that are reserved for peer connections and for the Raft entry
 /// log.
 pub(crate) const RESERVED_DESCRIPTORS: usize = 80;
 
 /// Replication: see `docs/cluster.md`.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, clap::Args)]
 #[non_exhaustive]
 pub struct ClusterOptions {
-    /// Where other nodes and commands connect; `None`, the default, for a single node.
+    /// Be a node of a cluster, and listen here for other nodes and for `corelog-broker cluster`.
+    #[arg(id = "cluster_listen", value_name = "ADDRESS|off")]
     pub listen: Option<SocketAddr>,
-    /// The `HOST:PORT` that other nodes dial. Default: `listen`.
-    pub peer_address: Option<String>,
-    /// The `HOST:PORT` that is advertised to clients. It also applies without a cluster. The
-    /// default is the listen address. A single node that listens on every interface reports the
-    /// address that the client connected to.
-    pub client_address: Option<String>,
-    /// A file with the secret that all nodes share. It is required.
+    /// File with a secret of at least 16 bytes that all nodes of the cluster share.
+    #[arg(id = "cluster_secret_file", value_name = "FILE")]
     pub secret_file: Option<PathBuf>,
-    /// A file with another secret that peers and commands may use, during a rotation. Default `None`.
+    /// File with another secret that this node accepts, while the cluster changes its secret.
+    #[arg(id = "cluster_second_secret_file", value_name = "FILE")]
     pub second_secret_file: Option<PathBuf>,
-    /// A PEM file with the CAs that issue the nodes' certificates. If it is set, peers use TLS.
-    /// Default `None`.
-    pub tls_ca: Option<PathBuf>,
-    /// See [`Options::checkpoint_every`].
-    pub checkpoint_every: Duration,
-    /// See [`Options::election_timeout`].
+    /// Followers replace a leader that is silent for about twice this; at least 15 round trips.
+    #[arg(id = "cluster_election_timeout", value_name = "TIME", value_parser = time)]
+    #[arg(default_value = time_text(Options::ELECTION_TIMEOUT))]
     pub election_timeout: Duration,
+    /// Address that other nodes dial; by default --cluster-listen.
+    #[arg(id = "cluster_advertise", value_name = "HOST:PORT")]
+    pub peer_address: Option<String>,
+    /// Address that clients are sent to; by default the one they reached, or --listen in a cluster.
+    #[arg(id = "advertise", value_name = "HOST:PORT")]
+    pub client_address: Option<String>,
+    /// PEM authorities of the nodes' --tls-cert; with it, nodes talk to each other over TLS.
+    #[arg(id = "cluster_tls_ca", value_name = "FILE")]
+    pub tls_ca: Option<PathBuf>,
+    /// Longest time between checkpoints; a node that lags more catches up from a snapshot.
+    #[arg(id = "cluster_checkpoint", value_name = "TIME", value_parser = time)]
+    #[arg(default_value = time_text(Options::CHECKPOINT_EVERY))]
+    pub checkpoint_every: Duration,
 }
 
-impl Default for ClusterOptions {
-    fn default() -> Self {
-        ClusterOptions {
-            listen: None,
-            peer_address: None,
-            client_address: None,
-            secret_file: None,
-            second_secret_file: None,
-            tls_ca: None,
-            election_timeout: Options::ELECTION_TIMEOUT,
-            checkpoint_every: Options::CHECKPOINT_EVERY,
-        }
-    }
+pub(crate) fn member_without_cluster_options(config: &Config) -> Error {
+    let advice = "set --cluster-listen and --cluster-secret-file, or copy it with \
+                  `corelog-broker backup` to run it as a single node";
+    format!("{} belongs to a cluster; {advice}", config.data.display()).into()
 }
 
-/// A node cannot start, or a command has failed.
-#[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub struct ClusterError(#[from] ClusterErrorKind);
-
-#[derive(Debug, thiserror::Error)]
-enum ClusterErrorKind {
-    #[error("{0}")]
-    InvalidOptions(&'static str),
-    #[error(transparent)]
-    Credentials(CredentialsError),
-    #[error(
-        "{} belongs to a cluster; set --cluster-listen and --cluster-secret-file, or copy it with \
-         `corelog-broker backup` to run it as a single node",
-        .0.display()
-    )]
-    MemberWithoutClusterOptions(PathBuf),
-    #[error("cannot start the cluster node: {0}")]
-    Start(io::Error),
-    #[error(transparent)]
-    Command(CommandError),
-}
-
-impl ClusterError {
-    pub(crate) fn member_without_cluster_options(config: &Config) -> ClusterError {
-        ClusterErrorKind::MemberWithoutClusterOptions(config.data.clone()).into()
-    }
+fn start_error(error: io::Error) -> Error {
+    format!("cannot start the cluster node: {error}").into()
 }
 
 impl ClusterOptions {
-    fn load_credentials(&self) -> Result<Credentials, ClusterErrorKind> {
+    fn load_credentials(&self) -> Result<Credentials, Error> {
         let missing = "a cluster needs cluster_secret_file; create one with `head -c 32 /dev/urandom | base64`";
-        let secret = self.secret_file.as_ref().ok_or(ClusterErrorKind::InvalidOptions(missing))?;
-        let credentials = Credentials::load(secret, self.tls_ca.as_deref())
-            .map_err(ClusterErrorKind::Credentials)?;
+        let secret = self.secret_file.as_ref().ok_or(missing)?;
+        let credentials = Credentials::load(secret, self.tls_ca.as_deref())?;
         match &self.second_secret_file {
-            Some(second) => credentials.accepting(second).map_err(ClusterErrorKind::Credentials),
+            Some(second) => Ok(credentials.accepting(second)?),
             None => Ok(credentials),
         }
     }
 }
 
 /// Checks the cluster options of `config`. Returns the credentials, or `None` for a single node.
-pub(crate) fn validate_and_load_credentials(
-    config: &Config,
-) -> Result<Option<Credentials>, ClusterError> {
+pub(crate) fn validate_and_load_credentials(config: &Config) -> Result<Option<Credentials>, Error> {
     let options = &config.cluster;
     let is_wildcard = |address: SocketAddr| address.ip().is_unspecified();
     let problem = match options.listen {
         None if corelog_cluster::is_member(&config.data) => {
-            return Err(ClusterError::member_without_cluster_options(config));
+            return Err(member_without_cluster_options(config));
         }
         None if options.secret_file.is_some() || options.tls_ca.is_some() => {
             "a cluster node needs cluster_listen"
@@ -139,7 +108,7 @@ pub(crate) fn validate_and_load_credentials(
         }
         Some(_) => return Ok(Some(options.load_credentials()?)),
     };
-    Err(ClusterErrorKind::InvalidOptions(problem).into())
+    Err(problem.into())
 }
 
 fn node_options(config: &Config, addresses: Addresses, credentials: Credentials) -> Options {
@@ -156,10 +125,10 @@ fn node_options(config: &Config, addresses: Addresses, credentials: Credentials)
 pub(crate) fn restore_catalog_from_leader(
     config: &Config,
     credentials: Option<Credentials>,
-) -> Result<(), ClusterError> {
+) -> Result<(), Error> {
     let Some(credentials) = credentials else { return Ok(()) };
     let options = node_options(config, Addresses::default(), credentials);
-    Ok(corelog_cluster::restore(&options).map_err(ClusterErrorKind::Start)?)
+    corelog_cluster::restore(&options).map_err(start_error)
 }
 
 /// Renames a member's damaged credential files to `{name}.damaged`. The node restores them from the
@@ -196,36 +165,32 @@ impl UnstartedNode {
         client: Client,
         tls: Option<Arc<Certificate>>,
         users: Arc<dyn Record>,
-    ) -> Result<Node, ClusterError> {
+    ) -> Result<Node, Error> {
         let UnstartedNode { listener, mut credentials } = self;
         let cluster = &config.cluster;
         if let Some(certificate) = tls {
             credentials = credentials.with_certificate(move || certificate.config());
         }
-        let bound = listener.local_addr().map_err(ClusterErrorKind::Start)?;
+        let bound = listener.local_addr().map_err(start_error)?;
         let addresses = Addresses {
             peer: cluster.peer_address.clone().unwrap_or_else(|| bound.to_string()),
             client: cluster.client_address.clone().unwrap_or_else(|| listen.to_string()),
         };
         let options = node_options(config, addresses, credentials);
-        Ok(Node::start(client, options, listener, users).map_err(ClusterErrorKind::Start)?)
+        Node::start(client, options, listener, users).map_err(start_error)
     }
 }
 
 /// Sends `action` to the running node that `options` describe: see [`corelog_cluster::administer`].
 ///
 /// # Errors
-/// See [`ClusterError`].
+/// The options name no node, or the command has failed.
 pub fn administer(
     options: &ClusterOptions,
     action: &Action,
     progress: impl FnMut(&str),
-) -> Result<Status, ClusterError> {
+) -> Result<Status, Error> {
     let address = options.peer_address.clone().or_else(|| Some(options.listen?.to_string()));
-    let address = address.ok_or(ClusterErrorKind::InvalidOptions(
-        "name a running node with --cluster-listen or its --config",
-    ))?;
-    let status =
-        corelog_cluster::administer(&address, &options.load_credentials()?, action, progress);
-    Ok(status.map_err(ClusterErrorKind::Command)?)
+    let address = address.ok_or("name a running node with --cluster-listen or its --config")?;
+    Ok(corelog_cluster::administer(&address, &options.load_credentials()?, action, progress)?)
 }

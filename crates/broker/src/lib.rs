@@ -55,18 +55,18 @@ mod wire;
 #[doc(hidden)]
 pub mod probe;
 
-pub use backup::{BackupError, BackupReport, ScrubError, back_up, back_up_with, scrub};
-pub use broker::{Broker, Config, StartError};
-pub use cluster::{ClusterError, ClusterOptions, administer};
-pub use credentials::PasswordFileError;
+pub use backup::{BackupReport, back_up, scrub};
+pub use broker::Broker;
+pub use cluster::{ClusterOptions, administer};
+pub use config::Config;
 pub use limits::ClientsMay;
-pub use log::{Log, LogFormat, LogLevel, UnknownWord, log_to_stderr};
-pub use losses::{LossError, LossOptions, resolve_losses};
-pub use net::tls::TlsError;
+pub use log::{Log, LogFormat, LogLevel, log_to_stderr};
+pub use losses::{LossOptions, resolve_losses};
 pub use root_user::{PASSWORD_VARIABLE, PasswordLength, RootPassword};
 pub use tier::TierOptions;
-pub use tier_commands::{
-    ProcedureError, RestoreError, hand_over, restore, restore_read_only, take_over,
-};
+pub use tier_commands::{hand_over, restore, take_over};
 pub use tier_decision::TierDecision;
 pub use users::UsersFileError;
+
+/// Why the broker did not start, or a command failed. Its text is the message for the operator.
+pub type Error = Box<dyn std::error::Error + Send + Sync>;

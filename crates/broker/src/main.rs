@@ -6,14 +6,16 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use corelog::TopicConfig;
+use corelog::backup::BackupOptions;
 use corelog::internal::format::{JOURNAL_DIR, names};
 use corelog::internal::{
     Adjustment, AdoptedTopic, HandOverProgress, OnDivergence, RestoredLog, ScrubReport,
     rebuild_catalog,
 };
-use corelog_broker::config::{self, ConfigError, Settings};
+use corelog_broker::config::{self, Command, ConfigError, Settings, TierCommand};
 use corelog_broker::{
-    Broker, Config, LogFormat, PASSWORD_VARIABLE, administer, back_up_with, log_to_stderr,
+    Broker, Config, Error, LogFormat, PASSWORD_VARIABLE, TierDecision, administer, back_up,
+    log_to_stderr, resolve_losses,
 };
 use corelog_cli::progress::{self, Amount, ProgressLine, Status};
 use corelog_cli::units::HumanBytes;
@@ -38,32 +40,10 @@ fn main() -> ExitCode {
     };
     // When the broker is about to serve, `serve` logs these warnings instead, so that they appear
     // in the configured log format.
-    if !settings.serves() {
-        settings.warnings().iter().for_each(|why| print_warning(why));
+    for why in settings.warnings.iter().filter(|_| settings.command.is_some()) {
+        let _ = writeln!(std::io::stderr(), "corelog-broker: warning: {why}");
     }
-    // These commands use only a few options and validate them on their own, so they skip the check
-    // of the whole configuration.
-    let checks_itself = settings.rebuild.is_some()
-        || settings.scrub
-        || settings.cluster.is_some()
-        || settings.losses.is_some()
-        || settings.tier_decision.is_some();
-    if (settings.print || !checks_itself)
-        && let Err(error) = settings.check()
-    {
-        return exit_with_error(&error, 1);
-    }
-    if settings.print {
-        return print(&settings.printed());
-    }
-    match run_command(settings) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => exit_with_error(&*error, 1),
-    }
-}
-
-fn print_warning(why: &dyn std::fmt::Display) {
-    let _ = writeln!(std::io::stderr(), "corelog-broker: warning: {why}");
+    run_command(settings).unwrap_or_else(|error| exit_with_error(&*error, 1))
 }
 
 /// Prints a command's whole output. A reader that stops early, such as `head`, does not cause a
@@ -75,7 +55,7 @@ fn print(text: &str) -> ExitCode {
     }
 }
 
-fn exit_with_error(error: &dyn std::error::Error, code: u8) -> ExitCode {
+fn exit_with_error(error: &dyn std::fmt::Display, code: u8) -> ExitCode {
     // The engine's message suggests a Rust API, so name the equivalent flag instead.
     let text =
         error.to_string().replace("choose DirectIo::Preferred", "pass --direct-io preferred");
@@ -95,7 +75,7 @@ fn escape_control_chars(text: &dyn std::fmt::Display) -> String {
     out
 }
 
-fn run_rebuild_catalog(data: &Path, config: TopicConfig) -> Result<(), Box<dyn std::error::Error>> {
+fn run_rebuild_catalog(data: &Path, config: TopicConfig) -> Result<(), Error> {
     if corelog_cluster::is_member(data) {
         let why = "this directory belongs to a cluster, whose leader restores the catalog; mount any \
                    missing volume and start the node, or else replace the node or restore a backup";
@@ -141,11 +121,8 @@ fn run_rebuild_catalog(data: &Path, config: TopicConfig) -> Result<(), Box<dyn s
     Ok(())
 }
 
-fn run_tier_restore(config: &Config, is_read_only: bool) -> Result<(), Box<dyn std::error::Error>> {
-    let restored = with_progress("tier restore", || match is_read_only {
-        true => corelog_broker::restore_read_only(config),
-        false => corelog_broker::restore(config),
-    })?;
+fn run_tier_restore(config: &Config, is_read_only: bool) -> Result<(), Error> {
+    let restored = with_progress("tier restore", || corelog_broker::restore(config, is_read_only))?;
     let mut lost = 0;
     for (partition, log) in &restored.partitions {
         let line = match log {
@@ -190,10 +167,8 @@ fn run_tier_restore(config: &Config, is_read_only: bool) -> Result<(), Box<dyn s
     Ok(())
 }
 
-fn run_tier_take_over(
-    config: &Config,
-    on_divergence: OnDivergence,
-) -> Result<(), Box<dyn std::error::Error>> {
+fn run_tier_take_over(config: &Config, keep_local: bool) -> Result<(), Error> {
+    let on_divergence = if keep_local { OnDivergence::KeepLocal } else { OnDivergence::Refuse };
     let taken =
         with_progress("tier take-over", || corelog_broker::take_over(config, on_divergence))?;
     for (partition, change) in &taken.changes {
@@ -229,7 +204,7 @@ fn run_tier_take_over(
     Ok(())
 }
 
-fn run_tier_hand_over(settings: &Settings) -> Result<(), Box<dyn std::error::Error>> {
+fn run_tier_hand_over(settings: &Settings) -> Result<(), Error> {
     let mut due = Instant::now();
     let report = |now: HandOverProgress| {
         let HandOverProgress { verified, partitions, uploaded_bytes, downloaded_bytes, .. } = now;
@@ -310,7 +285,7 @@ fn report_orphaned_bucket_objects(incarnations: &[u64]) {
     }
 }
 
-fn run_scrub(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
+fn run_scrub(config: &Config) -> Result<(), Error> {
     let ScrubReport { bytes, damaged, repaired, unchecked, .. } =
         with_progress("scrub", || corelog_broker::scrub(config))?;
     let outcome = if unchecked == 0 { "complete" } else { "incomplete" };
@@ -335,62 +310,83 @@ fn confirm(question: &str) -> bool {
         && answer.trim().eq_ignore_ascii_case("yes")
 }
 
-fn run_command(mut settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
-    if let Some(config) = settings.rebuild.take() {
-        return run_rebuild_catalog(&settings.broker.data, config);
-    }
-    if let Some(action) = &settings.cluster {
-        let print = |what: &str| {
-            progress::hide_while(|| eprintln!("corelog-broker: {}", escape_control_chars(&what)));
-        };
-        let status =
-            with_progress("cluster", || administer(&settings.broker.cluster, action, print))?;
-        // The command has already succeeded, so a write error is ignored.
-        let _ = writeln!(std::io::stdout(), "{}", escape_control_chars(&status));
-        return Ok(());
-    }
-    if settings.scrub {
-        return run_scrub(&settings.broker);
-    }
-    if settings.restore {
-        return run_tier_restore(&settings.broker, settings.read_only);
-    }
-    settings.broker.raise_soft_limits = true;
-    settings.broker.trim_heap = true;
-    if let Some(options) = &settings.losses {
-        let confirm =
-            || settings.yes || progress::hide_while(|| confirm("Give up these messages?"));
-        return Ok(with_progress("losses", || {
-            corelog_broker::resolve_losses(&settings.broker, options, print_report_line, confirm)
-        })?);
-    }
-    if let Some(decision) = settings.tier_decision {
-        let confirm = |effect: &str| settings.yes || confirm(effect);
-        return Ok(decision.record_confirmed(&settings.broker, confirm).map(print_report_line)?);
-    }
-    if let Some(on_divergence) = settings.take_over {
-        return run_tier_take_over(&settings.broker, on_divergence);
-    }
-    let log = log_to_stderr(settings.log_level, settings.log_format)?;
-    let result = match &settings.backup {
-        Some(to) => with_progress_among_logs("backup", settings.log_format, || {
-            back_up_with(&settings.broker, to, settings.backup_options)
-        })
-        .map(|report| println!("{}", escape_control_chars(&report)))
-        .map_err(Into::into),
-        None if settings.hand_over => run_tier_hand_over(&settings),
-        None => serve(settings),
+fn run_command(mut settings: Settings) -> Result<ExitCode, Error> {
+    settings.broker.owns_process = true;
+    let config = &settings.broker;
+    let decide = |decision: TierDecision, yes: bool| {
+        decision.record(config, |effect| yes || confirm(effect)).map(print_report_line)
     };
+    // A command that uses only a few options validates them on its own, so it skips the check of
+    // the whole configuration.
+    match &settings.command {
+        None => with_log(&settings, || serve(&settings))?,
+        Some(Command::PrintConfig) => return settings.check().map(|()| print(&settings.printed())),
+        Some(Command::Backup { destination, link, refer_to_bucket, .. }) => {
+            with_log(&settings, || {
+                let options =
+                    BackupOptions::default().link(*link).refer_to_bucket(*refer_to_bucket);
+                let work = || back_up(config, destination, options);
+                let report = with_progress_among_logs("backup", settings.log_format, work)?;
+                println!("{}", escape_control_chars(&report));
+                Ok(())
+            })?
+        }
+        Some(Command::Scrub) => run_scrub(config)?,
+        Some(Command::Losses(options)) => with_progress("losses", || {
+            let confirm = || progress::hide_while(|| confirm("Give up these messages?"));
+            resolve_losses(config, options, print_report_line, confirm)
+        })?,
+        Some(Command::RebuildCatalog { durability }) => {
+            let enforce_fsync = durability.eq_ignore_ascii_case("persisted");
+            run_rebuild_catalog(&config.data, TopicConfig { enforce_fsync, ..Default::default() })?;
+        }
+        Some(Command::Cluster(command)) => {
+            let action = match command.action(config.password.as_ref()) {
+                Ok(action) => action,
+                Err(why) => return Ok(exit_with_error(&why, USAGE_EXIT_CODE)),
+            };
+            let print = |what: &str| {
+                progress::hide_while(|| {
+                    eprintln!("corelog-broker: {}", escape_control_chars(&what))
+                });
+            };
+            let status = with_progress("cluster", || administer(&config.cluster, &action, print))?;
+            print_report_line(&status.to_string());
+        }
+        Some(Command::Tier(command)) => match *command {
+            TierCommand::Restore { read_only } => {
+                settings.check().and_then(|()| run_tier_restore(config, read_only))?;
+            }
+            TierCommand::TakeOver { keep_local } => {
+                settings.check().and_then(|()| run_tier_take_over(config, keep_local))?;
+            }
+            TierCommand::HandOver => with_log(&settings, || run_tier_hand_over(&settings))?,
+            TierCommand::Confirm => decide(TierDecision::Confirm, false)?,
+            TierCommand::Claim => decide(TierDecision::Claim, false)?,
+            TierCommand::Discard { yes } => decide(TierDecision::Discard, yes)?,
+        },
+        Some(Command::Completions { .. } | Command::Man { .. }) => {
+            unreachable!("they are documents")
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Checks the whole configuration, and runs `work` with the log on standard error.
+fn with_log(settings: &Settings, work: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+    settings.check()?;
+    let log = log_to_stderr(settings.log_level, settings.log_format)?;
+    let result = work();
     log.finish();
     result
 }
 
 /// Serves until SIGINT or SIGTERM arrives, then shuts down gracefully: see [`Broker::drain`].
-fn serve(settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
+fn serve(settings: &Settings) -> Result<(), Error> {
     settings.log_warnings();
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
     // A server has no progress line, because it must not wait for a stalled terminal.
-    let mut broker = Broker::start(settings.broker)?;
+    let mut broker = Broker::start(settings.broker.clone())?;
     if let Some(password) = broker.made_password() {
         eprintln!(
             "corelog-broker: {PASSWORD_VARIABLE} is not set and no password is stored. Save this \

@@ -5,40 +5,40 @@ use std::time::Duration;
 use corelog::tier::Tier;
 use corelog_tier::{Location, OpenError, Store};
 
+use crate::config::{size, time};
 use crate::{credentials, users};
 
 /// The number of file descriptors that are reserved for the store's connections and for uploads.
 pub(crate) const RESERVED_DESCRIPTORS: usize = 64;
 
 /// Tiered storage: see [`Tier`] for the meaning of each rule.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, clap::Args)]
 #[non_exhaustive]
 pub struct TierOptions {
-    /// The store; `None`, the default, for no tiering.
+    /// Upload sealed segments to s3://BUCKET/PREFIX or to a directory, and free the disk.
+    #[arg(id = "tier", value_name = "URL|off")]
     pub location: Option<Location>,
-    /// Sealed bytes that each partition keeps on disk. Default 1 GiB.
+    /// Sealed bytes that each partition keeps on disk once they are uploaded.
+    #[arg(id = "tier_local_bytes", value_name = "SIZE", value_parser = size)]
+    #[arg(default_value = "1GiB")]
     pub local_bytes: usize,
-    /// The age at which a published segment is evicted from the local disk. Default `None`.
+    /// Also remove an uploaded segment from the disk at this age.
+    #[arg(id = "tier_local_age", value_name = "TIME|off", value_parser = time)]
     pub local_age: Option<Duration>,
-    /// The age at which a segment is sealed. Default one hour.
+    /// Seal and upload a segment at this age even if it is not full.
+    #[arg(id = "tier_seal_after", value_name = "TIME|off", value_parser = time)]
+    #[arg(default_value = "1h")]
     pub seal_after: Option<Duration>,
-    /// Each shard's memory for remote reads; `None`, the default, for the engine's choice.
-    pub cache_bytes: Option<usize>,
-    /// How long objects outlive retention, a purge or a deletion. Default 60 s.
+    /// Keep objects this long after retention, a purge or a deletion, for backups that refer to them.
+    #[arg(id = "tier_delete_after", value_name = "TIME", value_parser = time, default_value = "1m")]
     pub delete_after: Duration,
-}
-
-impl Default for TierOptions {
-    fn default() -> Self {
-        TierOptions {
-            location: None,
-            local_bytes: 1 << 30,
-            local_age: None,
-            seal_after: Some(Duration::from_secs(3600)),
-            cache_bytes: None,
-            delete_after: Duration::from_secs(60),
-        }
-    }
+    /// Memory for reads from the object store, per shard; up to 128MiB by default.
+    #[arg(id = "tier_cache_bytes", value_name = "SIZE|auto", value_parser = size)]
+    pub cache_bytes: Option<usize>,
+    /// Fail a poll that waits longer than this for the object store.
+    #[arg(id = "tier_poll_timeout", value_name = "TIME", value_parser = time)]
+    #[arg(default_value = "10s")]
+    pub poll_timeout: Duration,
 }
 
 impl TierOptions {

@@ -1,11 +1,12 @@
 //! The `tier restore`, `take-over` and `hand-over` commands, which transfer a bucket's ownership
 //! between data directories while no broker runs on them.
 
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::Path;
 use std::time::Duration;
-use std::{fs, io};
 
 use corelog::EngineBuilder;
+use corelog::error::OpenError;
 use corelog::internal::format::names;
 use corelog::internal::{
     self as engine, HandOverError, HandOverProgress, LockError, OnDivergence, Restored,
@@ -13,65 +14,36 @@ use corelog::internal::{
 };
 use corelog::machine::Resources;
 use corelog::tier::Tier;
-use corelog_tier::{Location, OpenError};
+use corelog_tier::Location;
 
-use crate::Config;
 use crate::backup::progress::report_opening;
 use crate::file_owner::run_as_owner;
 use crate::private_dir;
 use crate::tier::RESERVED_DESCRIPTORS;
+use crate::{Config, Error};
 
 /// A hand-over fails after this long without progress. Uploading a single part may take most of
 /// this time.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Why [`restore`] did not complete.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum RestoreError {
-    /// No store is configured.
-    #[error("nothing to restore from: name the bucket with --tier")]
-    NoTier,
-    /// The store cannot be set up.
-    #[error("{0}")]
-    Store(#[from] OpenError),
-    /// The restore failed.
-    #[error("{0}")]
-    Engine(#[from] engine::RestoreError),
-}
-
-/// Fills the new or empty data directory from the bucket, users included, and takes the bucket over: see
-/// [`corelog::tier::restore`].
+/// Fills the new or empty data directory from the bucket, users included, and takes the bucket over
+/// unless `is_read_only`: see [`corelog::tier::restore`] and [`engine::restore_read_only`].
+///
+/// If the caller is root and the data directory exists, this runs as the directory's owner, provided
+/// that user can access both the directory and the store.
 ///
 /// # Errors
-/// See [`RestoreError`].
-pub fn restore(config: &Config) -> Result<Restored, RestoreError> {
-    restore_with(config, |tier| corelog::tier::restore(&config.data, tier))
-}
-
-/// As [`restore`], without a write to the bucket: see [`corelog::internal::restore_read_only`].
-///
-/// # Errors
-/// See [`RestoreError`].
-pub fn restore_read_only(config: &Config) -> Result<Restored, RestoreError> {
-    restore_with(config, |tier| corelog::internal::restore_read_only(&config.data, tier))
-}
-
-/// Restores with `fill`. If the caller is root and the data directory exists, this runs as the
-/// directory's owner, provided that user can access both the directory and the store.
-fn restore_with(
-    config: &Config,
-    fill: impl Fn(&Tier) -> Result<Restored, engine::RestoreError> + Sync,
-) -> Result<Restored, RestoreError> {
-    let run = || {
-        let tier = config.tier.open()?.ok_or(RestoreError::NoTier)?;
-        private_dir::create_and_fill(
-            &config.data,
-            corelog::internal::durable::DATA_DIR_MODE,
-            engine::RestoreError::Io,
-            || fill(&tier),
-        )
-        .map_err(RestoreError::from)
+/// No store is configured, it cannot be set up, or the restore failed.
+pub fn restore(config: &Config, is_read_only: bool) -> Result<Restored, Error> {
+    let run = || -> Result<Restored, Error> {
+        let tier =
+            config.tier.open()?.ok_or("nothing to restore from: name the bucket with --tier")?;
+        let fill = || match is_read_only {
+            true => engine::restore_read_only(&config.data, &tier),
+            false => corelog::tier::restore(&config.data, &tier),
+        };
+        let mode = engine::durable::DATA_DIR_MODE;
+        Ok(private_dir::create_and_fill(&config.data, mode, engine::RestoreError::Io, fill)?)
     };
     let store = config.tier.location.as_ref().and_then(Location::directory);
     let can_reach =
@@ -81,62 +53,22 @@ fn restore_with(
     as_owner.ok().flatten().unwrap_or_else(run)
 }
 
-/// Why [`take_over`] or [`hand_over`] did not complete.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ProcedureError {
-    /// No store is configured.
-    #[error("name the bucket with --tier")]
-    NoTier,
-    /// The store cannot be set up.
-    #[error("{0}")]
-    Store(#[from] OpenError),
-    /// The path is not a data directory, or belongs to another user.
-    #[error("cannot use {}: {source}; check --data, and run this as its owner or as root", path.display())]
-    Directory {
-        /// The directory or its catalog.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// A broker has the directory open.
-    #[error(
-        "{} is in use{}; stop the broker, then run this again",
-        dir.display(), pid.map_or(String::new(), |pid| format!(" by process {pid}"))
-    )]
-    Running {
-        /// The data directory.
-        dir: PathBuf,
-        /// The broker's process, if it is known.
-        pid: Option<u32>,
-    },
-    /// The take-over was refused or failed.
-    #[error("{0}")]
-    TakeOver(#[source] TakeOverError),
-    /// The take-over is complete, but the directory does not open.
-    #[error("the bucket is taken over, but the directory does not open: {0}")]
-    Open(#[source] corelog::error::OpenError),
-    /// The hand-over failed.
-    #[error("{0}")]
-    HandOver(#[source] HandOverError),
+/// The error for a directory that a broker has open.
+fn in_use_error(dir: &Path, pid: Option<u32>) -> Error {
+    let by = pid.map_or(String::new(), |pid| format!(" by process {pid}"));
+    format!("{} is in use{by}; stop the broker, then run this again", dir.display()).into()
 }
 
 /// Makes the stopped data directory the owner of its bucket: see [`corelog::internal::take_over`].
 ///
 /// # Errors
-/// See [`ProcedureError`].
-pub fn take_over(
-    config: &Config,
-    on_divergence: OnDivergence,
-) -> Result<TakenOver, ProcedureError> {
+/// The take-over was refused or failed.
+pub fn take_over(config: &Config, on_divergence: OnDivergence) -> Result<TakenOver, Error> {
     let owned = [names::CATALOG_FILE, names::LOCK_FILE].map(|name| config.data.join(name));
     with_tier(config, owned.iter().find(|file| file.exists()).unwrap_or(&config.data), |tier| {
-        corelog::internal::take_over(&config.data, tier, on_divergence).map_err(|error| match error
-        {
-            TakeOverError::Lock(LockError::Held { dir, pid }) => {
-                ProcedureError::Running { dir, pid }
-            }
-            error => ProcedureError::TakeOver(error),
+        engine::take_over(&config.data, tier, on_divergence).map_err(|error| match error {
+            TakeOverError::Lock(LockError::Held { dir, pid }) => in_use_error(&dir, pid),
+            error => error.into(),
         })
     })
 }
@@ -145,24 +77,23 @@ pub fn take_over(
 /// [`corelog::internal::hand_over`].
 ///
 /// # Errors
-/// See [`ProcedureError`]. It gives up after two minutes without progress.
+/// The hand-over failed. It gives up after two minutes without progress.
 pub fn hand_over(
     config: &Config,
     on_progress: impl FnMut(HandOverProgress) + Send,
-) -> Result<HandOverProgress, ProcedureError> {
+) -> Result<HandOverProgress, Error> {
     if corelog_cluster::is_member(&config.data) || config.cluster.listen.is_some() {
-        return Err(ProcedureError::HandOver(HandOverError::Member));
+        return Err(HandOverError::Member.into());
     }
     // Opening a directory without a catalog would create an empty one.
     with_tier(config, &config.data.join(names::CATALOG_FILE), |tier| {
         let builder = offline_engine_builder(config);
-        corelog::internal::hand_over(builder, tier, HAND_OVER_TIMEOUT, on_progress).map_err(
+        engine::hand_over(builder, tier, HAND_OVER_TIMEOUT, on_progress).map_err(
             |error| match error {
-                HandOverError::Open(corelog::error::OpenError::Lock(LockError::Held {
-                    dir,
-                    pid,
-                })) => ProcedureError::Running { dir, pid },
-                error => ProcedureError::HandOver(error),
+                HandOverError::Open(OpenError::Lock(LockError::Held { dir, pid })) => {
+                    in_use_error(&dir, pid)
+                }
+                error => error.into(),
             },
         )
     })
@@ -170,7 +101,7 @@ pub fn hand_over(
 
 /// Configures an engine that opens every partition, serves no clients and deletes nothing.
 fn offline_engine_builder(config: &Config) -> EngineBuilder {
-    if config.raise_soft_limits {
+    if config.owns_process {
         raise_soft_limits();
     }
     let mut resources = Resources::detect();
@@ -183,9 +114,12 @@ fn offline_engine_builder(config: &Config) -> EngineBuilder {
 fn with_tier<T: Send>(
     config: &Config,
     path: &Path,
-    work: impl FnOnce(&Tier) -> Result<T, ProcedureError> + Send,
-) -> Result<T, ProcedureError> {
-    let run = || work(&config.tier.open()?.ok_or(ProcedureError::NoTier)?);
+    work: impl FnOnce(&Tier) -> Result<T, Error> + Send,
+) -> Result<T, Error> {
+    let run = || work(&config.tier.open()?.ok_or("name the bucket with --tier")?);
     let outcome = fs::metadata(path).and_then(|file| run_as_owner(&file, run));
-    outcome.map_err(|source| ProcedureError::Directory { path: path.to_owned(), source })?
+    outcome.map_err(|error| {
+        let advice = "check --data, and run this as its owner or as root";
+        format!("cannot use {}: {error}; {advice}", path.display())
+    })?
 }

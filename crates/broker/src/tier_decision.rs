@@ -38,21 +38,13 @@ impl TierDecision {
     }
 
     /// Stores the decision in `config.data`, whether or not a broker runs. Returns a message for
-    /// the operator that describes what happens next.
+    /// the operator that describes what happens next. The effect of a decision that deletes data is
+    /// first passed to `confirm`.
     ///
     /// # Errors
-    /// The data directory is not tiered or cannot be written, there is nothing to discard, or a
-    /// directory to confirm does not own its bucket.
-    pub fn record(self, config: &Config) -> io::Result<&'static str> {
-        self.record_confirmed(config, |_| true)
-    }
-
-    /// As [`TierDecision::record`], but passes the effect of a decision that deletes data to
-    /// `confirm` first.
-    ///
-    /// # Errors
-    /// The errors of `record`, or `confirm` returned false.
-    pub fn record_confirmed(
+    /// The data directory is not tiered or cannot be written, there is nothing to discard, a
+    /// directory to confirm does not own its bucket, or `confirm` returned false.
+    pub fn record(
         self,
         config: &Config,
         confirm: impl FnOnce(&str) -> bool,

@@ -21,15 +21,15 @@ use std::path::{Path, PathBuf};
 
 use corelog::Client;
 use corelog::backup::BackupOptions;
-use corelog::error::OpenError;
-use corelog::internal::{CloseError, IoError};
+
+use corelog::internal::IoError;
 use corelog::tier::Tier;
 use corelog_cluster::{Cluster, expected_in_backup};
 
-pub use scrub::{ScrubError, scrub};
+pub use scrub::scrub;
 pub(crate) use server::ControlServer;
 
-use crate::{Config, private_dir};
+use crate::{Config, Error, private_dir};
 
 /// A completed backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,44 +96,21 @@ impl fmt::Display for BackupReport {
     }
 }
 
-/// Why [`back_up`] failed.
-#[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub struct BackupError(BackupErrorKind);
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum BackupErrorKind {
-    #[error("cannot {action} {}: {source}", path.display())]
-    Io { action: &'static str, path: PathBuf, source: io::Error },
-    #[error("{} is not a data directory: it has no catalog; check --data", .0.display())]
-    NoCatalog(PathBuf),
-    #[error("no permission to use {}; run this as the broker's user or as root", .0.display())]
-    PermissionDenied(PathBuf),
-    #[error(
-        "{} is in use{}, but nothing listens on its control socket; retry if the broker is \
-         starting or stopping, or else look for control_unavailable in its log",
-        data_dir.display(),
-        pid.map_or(String::new(), |pid| format!(" by process {pid}"))
-    )]
-    NoControlSocket { data_dir: PathBuf, pid: Option<u32> },
-    #[error(
-        "the broker stopped without confirming the backup; retry with a new directory, and delete \
-         {} if it contains BACKUP-INCOMPLETE",
-        .0.display()
-    )]
-    Interrupted(PathBuf),
-    #[error("{0}")]
-    Failed(String),
-    #[error("{0}")]
-    Open(#[source] OpenError),
-    #[error("{0}")]
-    Tier(#[source] corelog_tier::OpenError),
-    #[error("the backup is complete, but the data directory was not closed cleanly: {0}")]
-    Close(#[source] CloseError),
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+    move |error| format!("cannot {action} {}: {error}", path.display()).into()
 }
 
-fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupErrorKind {
-    move |source| BackupErrorKind::Io { action, path: path.to_owned(), source }
+fn permission_error(data: &Path) -> Error {
+    format!("no permission to use {}; run this as the broker's user or as root", data.display())
+        .into()
+}
+
+fn interrupted_message(destination: &Path) -> String {
+    format!(
+        "the broker stopped without confirming the backup; retry with a new directory, and delete \
+         {} if it contains BACKUP-INCOMPLETE",
+        destination.display()
+    )
 }
 
 /// Backs up `config.data` to `to`, which must be new or empty, and waits for the result.
@@ -144,36 +121,16 @@ fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Back
 ///
 /// # Errors
 /// The backup is incomplete or was not started, unless the error says otherwise.
-pub fn back_up(config: &Config, to: &Path) -> Result<BackupReport, BackupError> {
-    back_up_with(config, to, BackupOptions::default())
-}
-
-/// As [`back_up`], with `options`.
-///
-/// # Errors
-/// The errors of [`back_up`].
-pub fn back_up_with(
-    config: &Config,
-    to: &Path,
-    options: BackupOptions,
-) -> Result<BackupReport, BackupError> {
-    back_up_online_or_offline(config, to, options).map_err(BackupError)
-}
-
-fn back_up_online_or_offline(
-    config: &Config,
-    destination: &Path,
-    options: BackupOptions,
-) -> Result<BackupReport, BackupErrorKind> {
+pub fn back_up(config: &Config, to: &Path, options: BackupOptions) -> Result<BackupReport, Error> {
     // Make the path absolute, because the running broker has a different working directory.
-    let destination = std::path::absolute(destination).map_err(io_error("resolve", destination))?;
+    let destination = std::path::absolute(to).map_err(io_error("resolve", to))?;
     let request = BackupRequest { destination, options };
     match socket::connect(&config.data)? {
         Some(broker) => {
             let _watch = progress::watch_broker(&config.data, progress::Work::Backup);
             socket::request_backup(broker, &request)
         }
-        None => offline::back_up(config, &request),
+        None => offline::run_as_catalog_owner(config, || offline::back_up(config, &request))?,
     }
 }
 
@@ -203,7 +160,7 @@ fn write_backup(
             is_inside_data_dir: done.is_inside_data_dir,
             needs_take_over: done.needs_take_over,
         }),
-        Err(Closed) => Err(BackupErrorKind::Interrupted(to.to_owned()).to_string()),
+        Err(Closed) => Err(interrupted_message(to)),
         Err(error) => Err(match &error {
             Io(IoError { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
                 let user = rustix::process::geteuid().as_raw();

@@ -1,6 +1,6 @@
 //! Opens and backs up a data directory that no broker has open.
 
-use std::error::Error;
+use std::error::Error as _;
 use std::fs::{self, Metadata};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -16,29 +16,22 @@ use corelog_cli::progress::{self, Amount};
 use rustix::process::geteuid;
 
 use super::progress::{Measurement, report_opening, watch_engine};
-use super::{BackupErrorKind, BackupReport, BackupRequest, io_error, write_backup};
-use crate::Config;
+use super::{BackupReport, BackupRequest, io_error, permission_error, write_backup};
 use crate::file_owner::run_as_owner;
-
-pub(super) fn back_up(
-    config: &Config,
-    request: &BackupRequest,
-) -> Result<BackupReport, BackupErrorKind> {
-    run_as_catalog_owner(config, || open_and_copy(config, request))?
-}
+use crate::{Config, Error};
 
 /// Runs `work` as the owner of the data directory's catalog.
 pub(crate) fn run_as_catalog_owner<T: Send>(
     config: &Config,
     work: impl FnOnce() -> T + Send,
-) -> Result<T, BackupErrorKind> {
+) -> Result<T, Error> {
     let catalog = catalog_metadata(&config.data)?;
-    if config.raise_soft_limits {
+    if config.owns_process {
         raise_soft_limits();
     }
     let user = geteuid();
     if user.as_raw() != catalog.uid() && !user.is_root() {
-        return Err(BackupErrorKind::PermissionDenied(config.data.clone()));
+        return Err(permission_error(&config.data));
     }
     // Opening creates files, which the broker's user must own.
     run_as_owner(&catalog, work).map_err(io_error("switch to the owner of", &config.data))
@@ -46,20 +39,23 @@ pub(crate) fn run_as_catalog_owner<T: Send>(
 
 /// Returns the metadata of the catalog file. It must exist, because opening a directory without a
 /// catalog would create an empty one.
-fn catalog_metadata(data: &Path) -> Result<Metadata, BackupErrorKind> {
+fn catalog_metadata(data: &Path) -> Result<Metadata, Error> {
     fs::read_dir(data).map_err(io_error("open the data directory", data))?;
     if data.join(INCOMPLETE_BACKUP_FILE).exists() {
-        return Err(BackupErrorKind::Open(OpenError::IncompleteBackup { path: data.to_owned() }));
+        return Err(OpenError::IncompleteBackup { path: data.to_owned() }.into());
     }
     let path = data.join(names::CATALOG_FILE);
     fs::metadata(&path).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => BackupErrorKind::NoCatalog(data.to_owned()),
+        ErrorKind::NotFound => {
+            format!("{} is not a data directory: it has no catalog; check --data", data.display())
+                .into()
+        }
         _ => io_error("read", &path)(error),
     })
 }
 
 /// Opens an engine that serves no clients, and never writes to `tier`.
-pub(crate) fn open(config: &Config, tier: Option<Tier>) -> Result<Engine, BackupErrorKind> {
+pub(crate) fn open(config: &Config, tier: Option<Tier>) -> Result<Engine, Error> {
     // Nothing is served, so one shard with the default cache and no new journal is enough.
     let config = Config {
         shards: config.shards.or(Some(1)),
@@ -73,19 +69,20 @@ pub(crate) fn open(config: &Config, tier: Option<Tier>) -> Result<Engine, Backup
     let opened = builder.pause_tier().on_progress(report_opening).open();
     progress::report(Amount::Unknown);
     opened.map_err(|error| match error {
-        OpenError::Lock(LockError::Held { dir, pid }) => {
-            BackupErrorKind::NoControlSocket { data_dir: dir, pid }
-        }
-        error => BackupErrorKind::Open(error),
+        OpenError::Lock(LockError::Held { dir, pid }) => format!(
+            "{} is in use{}, but nothing listens on its control socket; retry if the broker is \
+             starting or stopping, or else look for control_unavailable in its log",
+            dir.display(),
+            pid.map_or(String::new(), |pid| format!(" by process {pid}"))
+        )
+        .into(),
+        error => error.into(),
     })
 }
 
-fn open_and_copy(
-    config: &Config,
-    request: &BackupRequest,
-) -> Result<BackupReport, BackupErrorKind> {
+pub(super) fn back_up(config: &Config, request: &BackupRequest) -> Result<BackupReport, Error> {
     let tier = match request.options.refer_to_bucket {
-        false => config.tier.open().map_err(BackupErrorKind::Tier)?,
+        false => config.tier.open()?,
         // Such a backup needs the bucket only to fill holes, and names those that remain.
         true => config.tier.open().ok().flatten(),
     };
@@ -94,9 +91,12 @@ fn open_and_copy(
     let outcome = write_backup(&engine.client(), None, &config.data, tier.as_ref(), request);
     drop(watch);
     let closed = engine.close_blocking();
-    let report = outcome.map_err(BackupErrorKind::Failed)?;
+    let report = outcome?;
     match closed {
-        Err(error) if !is_disk_unwritable(&error) => Err(BackupErrorKind::Close(error)),
+        Err(error) if !is_disk_unwritable(&error) => Err(format!(
+            "the backup is complete, but the data directory was not closed cleanly: {error}"
+        )
+        .into()),
         _ => Ok(report),
     }
 }

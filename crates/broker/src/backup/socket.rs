@@ -28,7 +28,8 @@ use rustix::fs::{Mode, OFlags};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
 use super::progress::{Measurement, Work};
-use super::{BackupErrorKind, BackupReport, BackupRequest, io_error};
+use super::{BackupReport, BackupRequest, interrupted_message, io_error, permission_error};
+use crate::Error;
 use crate::losses::requests as losses;
 use corelog::backup::BackupOptions;
 use corelog::internal::format::names;
@@ -89,13 +90,13 @@ fn bind_file(data: &Path) -> io::Result<UnixListener> {
 }
 
 /// Connects to the broker that runs on `data`. Returns `None` if no broker listens.
-pub(crate) fn connect(data: &Path) -> Result<Option<UnixStream>, BackupErrorKind> {
+pub(crate) fn connect(data: &Path) -> Result<Option<UnixStream>, Error> {
     with_socket_address(data, UnixStream::connect_addr).map(Some).or_else(|error| {
         match error.kind() {
             ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::ConnectionRefused => {
                 Ok(connect_abstract(data).ok())
             }
-            ErrorKind::PermissionDenied => Err(BackupErrorKind::PermissionDenied(data.to_owned())),
+            ErrorKind::PermissionDenied => Err(permission_error(data)),
             _ => Err(io_error("connect to", &data.join(FILE_NAME))(error)),
         }
     })
@@ -131,14 +132,13 @@ pub(super) fn send_and_await_reply(mut broker: UnixStream, request: &[u8]) -> Op
 pub(super) fn request_backup(
     broker: UnixStream,
     request: &BackupRequest,
-) -> Result<BackupReport, BackupErrorKind> {
+) -> Result<BackupReport, Error> {
     let BackupRequest { destination: to, options } = request;
     let digits = [options.link, options.refer_to_bucket].map(|it| b'0' + u8::from(it));
     let request = [BACKUP_COMMAND, &digits, to.as_os_str().as_bytes(), b"\0"].concat();
-    let reply = send_and_await_reply(broker, &request)
-        .ok_or_else(|| BackupErrorKind::Interrupted(to.to_owned()))?;
+    let reply = send_and_await_reply(broker, &request).ok_or_else(|| interrupted_message(to))?;
     if let Some(text) = reply.strip_prefix("error ") {
-        return Err(BackupErrorKind::Failed(text.to_owned()));
+        return Err(text.into());
     }
     let report = || {
         let mut numbers = reply.strip_prefix("ok ")?.split(' ');
@@ -154,9 +154,7 @@ pub(super) fn request_backup(
             needs_take_over: numbers.next() == Some("1"),
         })
     };
-    report().ok_or_else(|| {
-        BackupErrorKind::Failed(format!("unexpected reply from the broker: {reply:?}"))
-    })
+    report().ok_or_else(|| format!("unexpected reply from the broker: {reply:?}").into())
 }
 
 /// Sends a `losses` request and waits for the reply. Returns `None` if the broker stops first.

@@ -2,13 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-use super::Settings;
+use super::{Command, Settings, TierCommand};
 
 /// Returns an error message if the bucket is a directory that contains the command's output
 /// directory.
 pub(super) fn output_inside_bucket_error(settings: &Settings) -> Option<String> {
     let bucket = settings.broker.tier.location.as_ref()?.directory()?;
-    let output = settings.backup.as_ref().or(settings.restore.then_some(&settings.broker.data))?;
+    let output = match settings.command.as_ref()? {
+        Command::Backup { destination, .. } => destination,
+        Command::Tier(TierCommand::Restore { .. }) => &settings.broker.data,
+        _ => return None,
+    };
     resolve_existing_prefix(output)?.starts_with(resolve_existing_prefix(bucket)?).then(|| {
         format!("{output:?} is inside the bucket {bucket:?}; choose a directory outside it")
     })

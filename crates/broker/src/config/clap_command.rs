@@ -1,15 +1,20 @@
-//! Builds clap's command tree from the tables of options and subcommands, for parsing, the help,
+//! Builds clap's command tree from the options and the subcommands, for parsing, the help,
 //! completions and manual pages.
 
-use std::path::PathBuf;
+use clap::builder::{PossibleValuesParser, ValueParser};
+use clap::{Arg, Command, Subcommand, ValueHint};
 
-use clap::{Arg, Command, ValueHint};
-
-use super::Settings;
-use super::options::{HELP_HEADINGS, OPTIONS, defaults};
-use super::subcommands::Subcommand;
+use super::options::{HELP_HEADINGS, OPTIONS};
+use super::subcommands::{ALL_OPTIONS, lists_option, option_lists, uses_option};
 
 pub(super) const PROGRAM: &str = "corelog-broker";
+
+const SERVER_SUMMARY: &str = "A broker for Apache Iggy clients, on the Corelog storage engine";
+
+const SERVER_EXAMPLES: &str = "\
+CORELOG_ROOT_PASSWORD=iggy corelog-broker --data data
+corelog-broker --data data --tls-cert cert.pem --tls-key key.pem
+corelog-broker backup --data data monday";
 
 const SERVER_LONG_HELP: &str = "\
 The root user is \"iggy\". Set its password with CORELOG_ROOT_PASSWORD or --root-password-file; a hash \
@@ -55,85 +60,91 @@ pub(super) fn parser() -> Command {
     command_tree(true)
 }
 
-/// The tree for completions and manual pages, in which a command has only what its help lists.
+/// The tree for completions and manual pages, in which a command has only what its help lists,
+/// and each option has its possible values.
 pub(super) fn documented_tree() -> Command {
     command_tree(false)
 }
 
-fn command_tree(accepts_all_options: bool) -> Command {
-    let server = Subcommand::find("");
-    build_command(server, &defaults(), accepts_all_options)
-        .name(PROGRAM)
+fn command_tree(is_parser: bool) -> Command {
+    let server = super::Command::augment_subcommands(Command::new(PROGRAM))
+        .about(SERVER_SUMMARY)
+        .long_about(format!("{SERVER_SUMMARY}\n\nWithout a command, the broker serves clients."))
+        .after_help(SERVER_EXAMPLES);
+    with_options_and_notes(server, "", is_parser)
         .version(corelog_cli::VERSION)
-        .long_about(format!("{}.\n\n{SERVER_LONG_HELP}", server.summary))
+        .long_about(format!("{SERVER_SUMMARY}.\n\n{SERVER_LONG_HELP}"))
         .max_term_width(100)
         // The last occurrence of a flag wins, so that a script can override the flags of another
         // script.
         .args_override_self(true)
 }
 
-fn build_command(
-    subcommand: &'static Subcommand,
-    defaults: &Settings,
-    accepts_all_options: bool,
-) -> Command {
-    let Subcommand { summary, details, examples, .. } = subcommand;
-    let options = option_args(subcommand, defaults);
-    let is_group = !subcommand.full_name.is_empty() && subcommand.children().next().is_some();
-    let examples: Vec<_> = examples.lines().map(|line| format!("  {line}")).collect();
-    let examples = format!("Examples:\n{}", examples.join("\n"));
+/// Adds the options to the command `name` and to those below it, and moves their details after the
+/// options.
+fn with_options_and_notes(command: Command, name: &str, is_parser: bool) -> Command {
+    let options = option_args(name, is_parser);
+    let examples = command.get_after_help().expect("a command has examples").to_string();
+    let examples = format!("Examples:\n  {}", examples.replace('\n', "\n  "));
     let more = match options.iter().any(|arg| !arg.is_hide_set() && arg.is_hide_short_help_set()) {
         true => "--help lists all options, with their defaults and environment variables.\n\n",
         false => "",
     };
-    let is_unlisted =
-        |arg: &Arg| arg.is_hide_set() && subcommand.uses_option(arg.get_id().as_str());
-    let tuning = if options.iter().any(is_unlisted) { TUNING_NOTE } else { "" };
-    let paragraphs = [*details, tuning].into_iter().filter(|text| !text.is_empty());
+    let is_unlisted = |arg: &Arg| arg.is_hide_set() && uses_option(name, arg.get_id().as_str());
+    let tuning = options.iter().any(is_unlisted).then_some(TUNING_NOTE);
+    let about = command.get_long_about().map(ToString::to_string).unwrap_or_default();
+    let paragraphs = about.split("\n\n").skip(1).chain(tuning);
     let details: String = paragraphs.map(|text| format!("{text}\n\n")).collect();
-    Command::new(subcommand.name())
-        .about(summary)
+    command
+        .long_about(None)
         .after_help(format!("{details}{more}{examples}"))
         .after_long_help(format!("{details}{examples}"))
-        .args((subcommand.args)())
-        .args(options.into_iter().filter(|arg| accepts_all_options || !arg.is_hide_set()))
-        .subcommands(
-            subcommand.children().map(|child| build_command(child, defaults, accepts_all_options)),
-        )
-        .subcommand_required(is_group)
-        .arg_required_else_help(is_group)
+        .args(options.into_iter().filter(|arg| is_parser || !arg.is_hide_set()))
+        .mut_subcommands(|child| {
+            let name = format!("{name} {}", child.get_name());
+            with_options_and_notes(child, name.trim_start(), is_parser)
+        })
 }
 
-/// Returns all options. Those that the help of `subcommand` does not list are hidden.
-fn option_args(subcommand: &Subcommand, defaults: &Settings) -> Vec<Arg> {
+/// Returns all options. Those that the help of the command `name` does not list are hidden.
+fn option_args(name: &str, is_parser: bool) -> Vec<Arg> {
+    let lists_all = option_lists(name) == [ALL_OPTIONS];
     let mut options: Vec<_> = OPTIONS.iter().collect();
     options.sort_by_key(|option| option.help_heading_index());
     let options = options.into_iter().map(|option| {
-        let arg = Arg::new(option.key).long(option.flag()).value_name(option.value_name);
-        let arg = match option.value_name {
+        let arg = Arg::new(&option.key).long(option.flag()).value_name(&option.value_name);
+        let arg = match &*option.value_name {
             "BOOL" => arg.num_args(0..=1).default_missing_value("true"),
             "DIR" => arg.value_hint(ValueHint::DirPath),
             "FILE" => arg.value_hint(ValueHint::FilePath),
             "URL" => arg.value_hint(ValueHint::AnyPath),
             _ => arg.value_hint(ValueHint::Other),
         };
+        // The parser takes any text, which is then checked like that of a variable or a key.
+        let arg = if is_parser || option.words.is_empty() {
+            arg.value_parser(ValueParser::os_string())
+        } else {
+            let words =
+                option.words.iter().cloned().chain(option.unset_keyword.iter().map(Into::into));
+            arg.value_parser(PossibleValuesParser::new(words)).hide_possible_values(true)
+        };
         let short = SHORT_HELP_OPTIONS.iter().find(|(key, _)| *key == option.key).map(|it| it.1);
-        let long = short.filter(|_| !subcommand.lists_all_options()).unwrap_or(option.help);
+        let long = short.filter(|_| !lists_all).unwrap_or(&option.help);
         let (heading, _) = HELP_HEADINGS[option.help_heading_index()];
-        let has_heading = subcommand.lists_all_options() && option.help_heading_index() > 0;
-        arg.help(short.unwrap_or(option.help))
-            .long_help(option.with_default_and_variable(long, defaults))
+        arg.help(short.unwrap_or(&option.help).to_owned())
+            .long_help(option.with_default_and_variable(long))
             .hide_short_help(short.is_none())
-            .help_heading(has_heading.then_some(heading))
+            .help_heading((lists_all && option.help_heading_index() > 0).then_some(heading))
     });
     let config = Arg::new("config")
         .long("config")
         .value_name("FILE")
-        .value_parser(clap::value_parser!(PathBuf))
+        .value_hint(ValueHint::FilePath)
+        .value_parser(ValueParser::os_string())
         .help("TOML file with options")
         .long_help("Read options from this TOML file [env: CORELOG_CONFIG]");
     let hide_unlisted = |arg: Arg| {
-        let is_listed = subcommand.lists_option(arg.get_id().as_str());
+        let is_listed = lists_option(name, arg.get_id().as_str());
         arg.hide(!is_listed)
     };
     [config].into_iter().chain(options).map(hide_unlisted).collect()

@@ -1,10 +1,11 @@
 //! The configuration file: a flat TOML table of option keys. Unknown keys are rejected.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use toml::de::{DeTable, DeValue};
+use toml::{Spanned, Value};
 
 use super::ConfigError;
 use super::options::{self, OPTIONS};
@@ -49,29 +50,30 @@ fn line_number_at(text: &[u8], position: usize) -> usize {
 
 fn parse(text: &str) -> Result<Vec<FileEntry>, (usize, String)> {
     let line_at = |at| line_number_at(text.as_bytes(), at);
-    let table = DeTable::parse(text).map_err(|error| {
+    let table = toml::from_str::<BTreeMap<Spanned<String>, Value>>(text).map_err(|error| {
         let at = error.span().map_or(0, |span| span.start);
         (line_at(at), error.message().to_owned())
     })?;
-    let mut pairs: Vec<_> = table.get_ref().iter().collect();
+    let mut pairs = Vec::from_iter(&table);
     // Sort by position, so that the first mistake in the file is reported.
     pairs.sort_unstable_by_key(|(key, _)| key.span().start);
     let mut entries: Vec<FileEntry> = Vec::new();
     for (key, value) in pairs {
         let line = line_at(key.span().start);
         let key = key.get_ref();
-        let value = value.get_ref();
+
         let option = options::option_index_of(&canonical_key(key))
             .ok_or_else(|| (line, unknown_key_message(key, value)))?;
         if let Some(first) = entries.iter().find(|entry| entry.option_index == option) {
             return Err((line, format!("{key}: already set on line {}", first.line)));
         }
-        let text = match (value, OPTIONS[option].value_name) {
-            (DeValue::Boolean(flag), "BOOL") => Ok(flag.to_string()),
-            (DeValue::Array(items), "LIST") => {
-                let items = items.iter().map(|item| scalar_to_text(item.get_ref()));
-                items.collect::<Result<Vec<_>, _>>().map(|items| items.join(","))
-            }
+        let text = match (value, &*OPTIONS[option].value_name) {
+            (Value::Boolean(flag), "BOOL") => Ok(flag.to_string()),
+            (Value::Array(items), "LIST") => items
+                .iter()
+                .map(scalar_to_text)
+                .collect::<Result<Vec<_>, _>>()
+                .map(|it| it.join(",")),
             _ => scalar_to_text(value),
         };
         entries.push(FileEntry {
@@ -84,18 +86,12 @@ fn parse(text: &str) -> Result<Vec<FileEntry>, (usize, String)> {
 }
 
 /// Converts a TOML string or whole number to the text that a flag would take.
-fn scalar_to_text(value: &DeValue<'_>) -> Result<String, String> {
-    let wrong = || format!("expected a string or an integer, found {}", value.type_str());
+fn scalar_to_text(value: &Value) -> Result<String, String> {
     match value {
-        DeValue::String(text) => Ok(text.to_string()),
-        DeValue::Integer(number) => i128::from_str_radix(number.as_str(), number.radix())
-            .map(|number| number.to_string())
-            .map_err(|_| "the number is too large".to_owned()),
-        DeValue::Float(number) => {
-            let whole = number.as_str().parse::<f64>().ok().filter(|number| number.fract() == 0.0);
-            whole.map(|number| number.to_string()).ok_or_else(wrong)
-        }
-        _ => Err(wrong()),
+        Value::String(text) => Ok(text.clone()),
+        Value::Integer(number) => Ok(number.to_string()),
+        Value::Float(number) if number.fract() == 0.0 => Ok(number.to_string()),
+        _ => Err(format!("expected a string or an integer, found {}", value.type_str())),
     }
 }
 
@@ -104,7 +100,7 @@ fn canonical_key(key: &str) -> String {
     key.to_ascii_lowercase().replace('-', "_")
 }
 
-fn unknown_key_message(key: &str, value: &DeValue<'_>) -> String {
+fn unknown_key_message(key: &str, value: &Value) -> String {
     let name = canonical_key(key);
     let advice = match name.strip_prefix("corelog_").unwrap_or(&name) {
         "root_password" | "password" => {
@@ -113,10 +109,7 @@ fn unknown_key_message(key: &str, value: &DeValue<'_>) -> String {
         _ if value.is_table() => {
             "the file has no sections; write flat keys such as engine_cache_bytes".to_owned()
         }
-        name => match closest_key(name) {
-            Some(known) => format!("did you mean {known:?}?"),
-            None => "see corelog-broker --help".to_owned(),
-        },
+        name => match closest_key(name) { Some(known) => format!("did you mean {known:?}?"), None => "see corelog-broker --help".to_owned(), },
     };
     format!("unknown key {key:?}: {advice}")
 }
@@ -125,7 +118,7 @@ fn unknown_key_message(key: &str, value: &DeValue<'_>) -> String {
 fn closest_key(name: &str) -> Option<&'static str> {
     let scores = OPTIONS.iter().map(|option| {
         let short = option.key.trim_start_matches("engine_");
-        (strsim::jaro(name, option.key).max(strsim::jaro(name, short)), option.key)
+        (strsim::jaro(name, &option.key).max(strsim::jaro(name, short)), &*option.key)
     });
     scores.filter(|(score, _)| *score > 0.8).max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, key)| key)
 }
@@ -144,7 +137,7 @@ mod tests {
             "# a broker\nlisten = \"127.0.0.1:1\"\n\nshards = 0x2\nframe_bytes = \"1 MiB\"\n";
         let entries = parse(text).unwrap();
         let parsed = entries.iter().map(|entry| {
-            (options::OPTIONS[entry.option_index].key, entry.line, entry.value_text.as_str())
+            (&*OPTIONS[entry.option_index].key, entry.line, entry.value_text.as_str())
         });
         let expected =
             [("listen", 2, "127.0.0.1:1"), ("shards", 4, "2"), ("frame_bytes", 5, "1 MiB")];

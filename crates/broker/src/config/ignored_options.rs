@@ -3,8 +3,8 @@
 
 use corelog_cli::ignored_options::{Rule, reason};
 
-use super::options::{OPTIONS, defaults};
-use super::subcommands::Subcommand;
+use super::options::OPTIONS;
+use super::subcommands::uses_option;
 use super::{OptionSource, Settings};
 use crate::Config;
 use crate::backup::socket;
@@ -21,9 +21,9 @@ fn feature_rules(config: &Config) -> [Rule<'static>; 4] {
     ]
 }
 
-pub(super) fn warnings(command: &Subcommand, settings: &Settings) -> Vec<String> {
+pub(super) fn warnings(command: &str, settings: &Settings) -> Vec<String> {
     let data = &settings.broker.data;
-    let why = match command.full_name {
+    let why = match command {
         "" | "print-config" => return disabled_feature_warnings(settings),
         // The socket file may be stale, so the warning only says "if a broker is running".
         "backup" | "losses" if data.join(socket::FILE_NAME).exists() => {
@@ -34,9 +34,9 @@ pub(super) fn warnings(command: &Subcommand, settings: &Settings) -> Vec<String>
         }
         _ => return Vec::new(),
     };
-    let flags = OPTIONS.iter().zip(&settings.option_sources).filter(|(option, source)| {
+    let flags = OPTIONS.iter().zip(&settings.values).filter(|(option, value)| {
         let is_local = option.key == "data" || option.key.starts_with("log_");
-        **source == OptionSource::CommandLine && command.uses_option(option.key) && !is_local
+        value.source == OptionSource::CommandLine && uses_option(command, &option.key) && !is_local
     });
     flags.map(|(option, _)| format!("--{} has no effect {why}", option.flag())).collect()
 }
@@ -44,20 +44,13 @@ pub(super) fn warnings(command: &Subcommand, settings: &Settings) -> Vec<String>
 /// Returns a warning for each option that is set although its feature is off. Default values cause
 /// no warning, because a file that `print-config` wrote lists them all.
 fn disabled_feature_warnings(settings: &Settings) -> Vec<String> {
-    let defaults = defaults();
     let rules = feature_rules(&settings.broker);
-    let chosen = OPTIONS.iter().zip(&settings.option_sources).filter(|(option, source)| {
-        **source == OptionSource::CommandLine
-            || (option.to_toml)(settings) != (option.to_toml)(&defaults)
+    let chosen = OPTIONS.iter().zip(&settings.values).filter(|(option, value)| {
+        value.source == OptionSource::CommandLine || value.text != option.default
     });
-    let warnings = chosen.filter_map(|(option, source)| {
-        let enabling_flag = reason(&rules, option.key)?;
-        let name = match source {
-            OptionSource::CommandLine => format!("--{}", option.flag()),
-            OptionSource::Environment => option.env_var(),
-            OptionSource::File { .. } | OptionSource::Default => option.key.to_owned(),
-        };
-        Some(format!("{name} has no effect without {enabling_flag}"))
+    let warnings = chosen.filter_map(|(option, value)| {
+        let enabling_flag = reason(&rules, &option.key)?;
+        Some(format!("{} has no effect without {enabling_flag}", value.source.name_of(option)))
     });
     warnings.collect()
 }

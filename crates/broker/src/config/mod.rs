@@ -2,11 +2,12 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `options` | the table of all options |
+//! | `broker_options`, `engine_options` | the declaration of the options |
+//! | `options` | the list of all options, from their declaration |
 //! | `values` | parsing and formatting of sizes, durations and keywords |
 //! | `address`, `path` | host names, and paths that start with `~` |
 //! | `file` | the TOML file |
-//! | `subcommands` | the table of all commands |
+//! | `subcommands` | all commands |
 //! | `clap_command` | clap's command tree and the help |
 //! | `flags` | a parsed command line |
 //! | `password` | the root password and its file |
@@ -21,9 +22,11 @@
 //! file.
 
 mod address;
+mod broker_options;
 mod bucket_overlap;
 mod check;
 mod clap_command;
+mod engine_options;
 mod file;
 mod flags;
 mod ignored_options;
@@ -38,59 +41,51 @@ mod values;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use broker_options::Config;
+pub use engine_options::EngineOptions;
+pub(crate) use options::defaults;
 pub use read::read;
+pub use subcommands::{ClusterCommand, Command, TierCommand};
 pub use unknown_env_vars::check_variable_names;
+pub(crate) use values::{size, time, time_text};
 
-use crate::{Config, LogFormat, LogLevel};
+use crate::{LogFormat, LogLevel};
 
 /// The settings of a `corelog-broker` process: the command to run, and all options.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
+#[derive(Debug, Clone, clap::Args)]
 pub struct Settings {
     /// The broker's configuration.
+    #[command(flatten)]
     pub broker: Config,
-    /// Which events are logged.
+    /// File with the root user's password, instead of CORELOG_ROOT_PASSWORD.
+    #[arg(value_name = "FILE")]
+    root_password_file: Option<PathBuf>,
+    /// Log level: off, error, warn, info, debug or trace.
+    #[arg(value_name = "LEVEL", default_value = "info")]
     pub log_level: LogLevel,
-    /// The format of log lines.
+    /// Log format: text or json; one line per event, on standard error.
+    #[arg(value_name = "FORMAT", default_value = "text")]
     pub log_format: LogFormat,
-    /// How long connections get to finish their requests during shutdown.
+    /// Time that connections get to finish their requests during shutdown.
+    #[arg(value_name = "TIME", value_parser = time, default_value = "10s")]
     pub stop_timeout: Duration,
-    /// The file with the root password.
-    password_file: Option<PathBuf>,
-    /// The source of each option's value, in the order of the option table.
-    option_sources: Vec<OptionSource>,
-    /// Whether the command line names no command, so that the process serves clients.
-    runs_server: bool,
-    /// Warnings about options that have no effect.
-    warnings: Vec<String>,
-    /// Whether to print the configuration and exit.
-    pub print: bool,
-    /// Rebuild the catalog instead of serving. Topics that are found on disk and added to the
-    /// catalog get this configuration.
-    pub rebuild: Option<corelog::TopicConfig>,
-    /// Back up the data directory to this path instead of serving.
-    pub backup: Option<PathBuf>,
-    /// The options of the backup.
-    pub backup_options: corelog::backup::BackupOptions,
-    /// Restore the data directory from the bucket instead of serving.
-    pub restore: bool,
-    /// Whether the restore leaves the bucket unmodified.
-    pub read_only: bool,
-    /// Run `tier take-over` instead of serving, which makes the data directory the bucket's owner.
-    pub take_over: Option<corelog::internal::OnDivergence>,
-    /// Run `tier hand-over` instead of serving, which uploads all local data to the bucket.
-    pub hand_over: bool,
-    /// Make the running broker scrub its data, instead of serving.
-    pub scrub: bool,
-    /// Run `losses` instead of serving, which lists unrecoverable messages or accepts their loss.
-    pub losses: Option<crate::LossOptions>,
-    /// The operator has confirmed the command in advance.
-    pub yes: bool,
-    /// Record this decision about the bucket (`tier claim`, `confirm` or `discard`) instead of
-    /// serving.
-    pub tier_decision: Option<crate::TierDecision>,
-    /// Send this command to a running node instead of serving.
-    pub cluster: Option<corelog_cluster::Action>,
+    /// The command, or `None` if the process serves clients.
+    #[arg(skip)]
+    pub command: Option<Command>,
+    /// One message for each option that was accepted but has no effect.
+    #[arg(skip)]
+    pub warnings: Vec<String>,
+    /// The value of each option, in the order of their declaration.
+    #[arg(skip)]
+    values: Vec<OptionValue>,
+}
+
+/// The effective value of an option.
+#[derive(Debug, Clone)]
+struct OptionValue {
+    /// The canonical spelling, or `None` if the option is unset.
+    text: Option<String>,
+    source: OptionSource,
 }
 
 /// The source of an option's value. Later variants take precedence.
@@ -122,20 +117,16 @@ pub enum ConfigError {
         /// What is wrong.
         why: String,
     },
-    /// A flag or environment variable has an invalid value.
-    #[error("{name}: {why}")]
-    Value {
-        /// The flag or the variable.
-        name: String,
-        /// What is wrong.
-        why: String,
-    },
-    /// No data directory is configured.
-    #[error("no data directory: set --data, CORELOG_DATA, or `data` in the --config file")]
-    NoData,
-    /// An option is unknown, is out of range or conflicts with others.
+    /// An option is unknown, missing or malformed, or conflicts with others.
     #[error("{0}")]
     Invalid(String),
+}
+
+impl ConfigError {
+    /// The error for an invalid value of the flag or variable `name`.
+    fn value(name: &str, why: impl std::fmt::Display) -> ConfigError {
+        ConfigError::Invalid(format!("{name}: {why}"))
+    }
 }
 
 impl From<clap::Error> for ConfigError {

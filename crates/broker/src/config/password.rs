@@ -19,9 +19,7 @@ pub(super) fn load_from_env_or_file(
     variable: Option<OsString>,
     is_needed: bool,
 ) -> Result<(), ConfigError> {
-    let failed = |name: &str, why| ConfigError::Value { name: name.to_owned(), why };
-    let source =
-        option_index_of(PASSWORD_FILE_OPTION).map(|option| settings.option_sources[option]);
+    let source = option_index_of(PASSWORD_FILE_OPTION).map(|option| settings.values[option].source);
     if let Some(text) = variable.filter(|_| source != Some(OptionSource::CommandLine)) {
         let password = match text.to_str() {
             _ if source == Some(OptionSource::Environment) => {
@@ -30,11 +28,16 @@ pub(super) fn load_from_env_or_file(
             Some(text) => RootPassword::new(text).map_err(|error| error.to_string()),
             None => Err("the value is not valid UTF-8".to_owned()),
         };
-        settings.broker.password = Some(password.map_err(|why| failed(PASSWORD_VARIABLE, why))?);
-        settings.password_file = None;
-    } else if let Some(path) = settings.password_file.as_ref().filter(|_| is_needed) {
-        let unusable =
-            |error| failed(PASSWORD_FILE_OPTION, format!("cannot use {}: {error}", path.display()));
+        settings.broker.password =
+            Some(password.map_err(|why| ConfigError::value(PASSWORD_VARIABLE, why))?);
+        settings.root_password_file = None;
+    } else if let Some(path) = settings.root_password_file.as_ref().filter(|_| is_needed) {
+        let unusable = |error| {
+            ConfigError::value(
+                PASSWORD_FILE_OPTION,
+                format!("cannot use {}: {error}", path.display()),
+            )
+        };
         settings.broker.password = Some(read(path).map_err(unusable)?);
     }
     Ok(())

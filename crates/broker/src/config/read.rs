@@ -4,9 +4,11 @@ use std::ffi::{OsStr, OsString};
 use std::fmt::Write;
 
 use super::flags::CommandLine;
-use super::options::{OPTIONS, OptionSpec, defaults};
+use super::options::{OPTIONS, OptionSpec, default_of, from_texts, option_index_of};
+use super::subcommands::uses_option;
 use super::{
-    ConfigError, OptionSource, Settings, bucket_overlap, file, ignored_options, password, path,
+    Command, ConfigError, OptionSource, OptionValue, Settings, bucket_overlap, file,
+    ignored_options, password, path, values,
 };
 use crate::PASSWORD_VARIABLE;
 use crate::log::EventLogger;
@@ -21,93 +23,93 @@ pub fn read(
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Settings, ConfigError> {
     let flags = CommandLine::parse(args)?;
-    let mut settings = defaults();
-    flags.store_command_in(&mut settings);
     let expand = |name: &str, text: &OsStr| {
-        let expanded = path::expand_home_prefix(text, variable("HOME"));
-        expanded.map_err(|why| ConfigError::Value { name: name.to_owned(), why })
+        path::expand_home_prefix(text, variable("HOME"))
+            .map_err(|why| ConfigError::value(name, why))
     };
-    settings.backup = settings.backup.map(|to| expand("backup", to.as_os_str())).transpose()?;
-    let named = match flags.config_path() {
-        Some(path) => Some(expand("--config", path.as_os_str())),
+    let default = |option: &OptionSpec| OptionValue {
+        text: option.default.clone(),
+        source: OptionSource::Default,
+    };
+    let mut values = Vec::from_iter(OPTIONS.iter().map(default));
+    let mut set = |index: usize, source, text: &OsStr| {
+        values[index] =
+            OptionValue { text: canonical(&OPTIONS[index], text, variable("HOME"))?, source };
+        Ok::<_, String>(())
+    };
+    let named = match flags.value("config") {
+        Some(path) => Some(expand("--config", path)),
         None => variable("CORELOG_CONFIG").map(|text| expand("CORELOG_CONFIG", &text)),
     };
-    let mut set = |index: usize, source, text: &OsStr| {
-        settings.option_sources[index] = source;
-        set_option(&mut settings, &OPTIONS[index], text, variable("HOME"))
-    };
     if let Some(path) = named.transpose()? {
-        for file::FileEntry { option_index: option, line, value_text: text } in file::read(&path)? {
-            set(option, OptionSource::File { line }, text.as_ref()).map_err(|why| {
-                ConfigError::File {
-                    path: path.clone(),
-                    line: Some(line),
-                    why: format!("{}: {why}", OPTIONS[option].key),
-                }
+        for file::FileEntry { option_index: index, line, value_text: text } in file::read(&path)? {
+            set(index, OptionSource::File { line }, text.as_ref()).map_err(|why| {
+                let why = format!("{}: {why}", OPTIONS[index].key);
+                ConfigError::File { path: path.clone(), line: Some(line), why }
             })?;
         }
     }
     for (index, option) in OPTIONS.iter().enumerate() {
-        if let Some(text) = variable(&option.env_var()) {
-            set(index, OptionSource::Environment, &text)
-                .map_err(|why| ConfigError::Value { name: option.env_var(), why })?;
-        }
-        if let Some(text) = flags.option_value(option.key) {
-            set(index, OptionSource::CommandLine, text.as_ref())
-                .map_err(|why| ConfigError::Value { name: format!("--{}", option.flag()), why })?;
+        for (source, text) in [
+            (OptionSource::Environment, variable(&option.env_var())),
+            (OptionSource::CommandLine, flags.value(&option.key).cloned()),
+        ] {
+            let Some(text) = text else { continue };
+            set(index, source, &text)
+                .map_err(|why| ConfigError::value(&source.name_of(option), why))?;
         }
     }
-    let given = OPTIONS
-        .iter()
-        .zip(&settings.option_sources)
-        .filter(|(_, it)| **it != OptionSource::Default);
-    settings.broker.explicitly_set_options = given.map(|(option, _)| option.key).collect();
-    settings.broker.grow_cache =
-        !settings.broker.explicitly_set_options.contains(&"engine_cache_bytes");
-    password::load_from_env_or_file(
-        &mut settings,
-        variable(PASSWORD_VARIABLE),
-        flags.needs_password(),
-    )?;
-    settings.cluster = flags.cluster_action(settings.broker.password.as_ref())?;
-    if settings.broker.data.as_os_str().is_empty() && settings.cluster.is_none() {
-        return Err(ConfigError::NoData);
+    let mut settings: Settings = from_texts(|arg| {
+        let value = &values[option_index_of(arg.get_id().as_str())?];
+        if value.source == OptionSource::Default { default_of(arg) } else { value.text.clone() }
+    })?;
+    let given = OPTIONS.iter().zip(&values).filter(|(_, it)| it.source != OptionSource::Default);
+    let broker = &mut settings.broker;
+    broker.explicitly_set_options = given.map(|(option, _)| &*option.key).collect();
+    broker.grow_cache = !broker.explicitly_set_options.contains(&"engine_cache_bytes");
+    settings.values = values;
+    let name = &flags.command_name;
+    let needs_password = uses_option(name, "root_password_file");
+    password::load_from_env_or_file(&mut settings, variable(PASSWORD_VARIABLE), needs_password)?;
+    settings.command = flags.command;
+    if let Some(Command::Backup { destination, .. }) = &mut settings.command {
+        *destination = expand("backup", destination.as_os_str())?;
+    }
+    if settings.broker.data.as_os_str().is_empty() && uses_option(name, "data") {
+        let why = "no data directory: set --data, CORELOG_DATA, or `data` in the --config file";
+        return Err(ConfigError::Invalid(why.to_owned()));
     }
     if let Some(why) = bucket_overlap::output_inside_bucket_error(&settings) {
         return Err(ConfigError::Invalid(why));
     }
-    settings.warnings = ignored_options::warnings(flags.command(), &settings);
+    settings.warnings = ignored_options::warnings(name, &settings);
     Ok(settings)
 }
 
-/// Sets `option` from `text`. A path is expanded, and any other value is trimmed.
-fn set_option(
-    settings: &mut Settings,
+/// Returns the canonical spelling of `text`. A path is expanded, and any other value is trimmed.
+fn canonical(
     option: &OptionSpec,
     text: &OsStr,
     home: Option<OsString>,
-) -> Result<(), String> {
-    let invalid = || "the value is not valid UTF-8".to_owned();
-    match option.value_name {
-        "DIR" | "FILE" | "URL" => (option.set)(
-            settings,
-            path::expand_home_prefix(text, home)?.to_str().ok_or_else(invalid)?,
-        ),
-        _ => (option.set)(settings, text.to_str().ok_or_else(invalid)?.trim()),
+) -> Result<Option<String>, String> {
+    let is_path = matches!(&*option.value_name, "DIR" | "FILE" | "URL");
+    let text = if is_path { path::expand_home_prefix(text, home)? } else { text.into() };
+    let text = text.to_str().ok_or("the value is not valid UTF-8")?;
+    values::canonical(option, if is_path { text } else { text.trim() })
+}
+
+impl OptionSource {
+    /// The name that `option` has in this source.
+    pub(super) fn name_of(self, option: &OptionSpec) -> String {
+        match self {
+            OptionSource::CommandLine => format!("--{}", option.flag()),
+            OptionSource::Environment => option.env_var(),
+            OptionSource::File { .. } | OptionSource::Default => option.key.clone(),
+        }
     }
 }
 
 impl Settings {
-    /// True if the command line names no command, so that the program serves clients.
-    pub fn serves(&self) -> bool {
-        self.runs_server
-    }
-
-    /// One message for each option that was accepted but has no effect.
-    pub fn warnings(&self) -> &[String] {
-        &self.warnings
-    }
-
     /// Logs the event `option_ignored` for each of the [warnings](Settings::warnings).
     pub fn log_warnings(&self) {
         self.warnings.iter().for_each(|why| EventLogger::default().log_option_ignored(why));
@@ -118,21 +120,19 @@ impl Settings {
         let mut out = String::from(
             "# Effective configuration. Each comment names the source of the value.\n",
         );
-        let from = |option: &OptionSpec, source| match source {
-            OptionSource::Default => "default".to_owned(),
-            OptionSource::File { line } => format!("config file, line {line}"),
-            OptionSource::Environment => option.env_var(),
-            OptionSource::CommandLine => format!("--{}", option.flag()),
-        };
-        for (option, source) in OPTIONS.iter().zip(&self.option_sources) {
-            let from = from(option, *source);
+        for (option, OptionValue { text, source }) in OPTIONS.iter().zip(&self.values) {
+            let from = match source {
+                OptionSource::Default => "default".to_owned(),
+                OptionSource::File { line } => format!("config file, line {line}"),
+                _ => source.name_of(option),
+            };
             // Omit the default cache size. If this output is used as a configuration file, an
             // explicit size would keep the cache from being sized from the available memory.
             let grows = option.key == "engine_cache_bytes" && self.broker.grow_cache;
-            let value = (option.to_toml)(self).filter(|_| !grows);
-            // Print `off` explicitly, because an omitted key would be read back as its default.
-            let off = || (option.key == "tier_seal_after").then(|| "\"off\"".to_owned());
-            let written = match value.or_else(off) {
+            // Print `off` explicitly where an omitted key would be read back as its default.
+            let off = option.default.as_ref().and(option.unset_keyword.as_ref());
+            let text = text.as_ref().or(off).filter(|_| !grows);
+            let written = match text.map(|text| values::to_toml(option, text)) {
                 // Comment the line out. If this output is used as a configuration file, the value
                 // would otherwise count as explicit and would not be scaled to the machine.
                 Some(value)
@@ -146,7 +146,7 @@ impl Settings {
             written.expect("writing to a String cannot fail");
         }
         let password = match self.broker.password {
-            _ if self.password_file.is_some() => "from root_password_file, not shown",
+            _ if self.root_password_file.is_some() => "from root_password_file, not shown",
             Some(_) => "from CORELOG_ROOT_PASSWORD, not shown",
             None => "as stored, or generated on first start",
         };

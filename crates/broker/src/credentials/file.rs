@@ -8,7 +8,7 @@
 //! | no | yes | the stored password |
 //! | no | no | a generated password, which is stored and shown once |
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{fs, io};
 
 use corelog::internal::format::names;
@@ -20,19 +20,6 @@ use crate::users::{self, UserTable};
 
 /// The file's name in the data directory.
 pub(crate) const PASSWORD_HASH_FILE_NAME: &str = names::ROOT_PASSWORD_FILE;
-
-/// The hash of the root user's password cannot be read or stored.
-#[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub struct PasswordFileError(PasswordFileErrorKind);
-
-#[derive(Debug, thiserror::Error)]
-enum PasswordFileErrorKind {
-    #[error("cannot {action} the root password ({}): {source}", path.display())]
-    Io { action: &'static str, path: PathBuf, source: io::Error },
-    #[error("invalid password hash in {}: set CORELOG_ROOT_PASSWORD to replace it", .0.display())]
-    Invalid(PathBuf),
-}
 
 /// The root password that is in effect after startup.
 pub(crate) struct ResolvedPassword {
@@ -56,17 +43,22 @@ pub(crate) fn resolve_root_password(
     given: Option<&RootPassword>,
     table: &mut UserTable,
     hasher: &mut Hasher,
-) -> Result<ResolvedPassword, PasswordFileError> {
+) -> Result<ResolvedPassword, String> {
     let path = data.join(PASSWORD_HASH_FILE_NAME);
-    let failed = |action, source| {
-        PasswordFileError(PasswordFileErrorKind::Io { action, path: path.clone(), source })
+    let failed = |action: &str, error: io::Error| {
+        format!("cannot {action} the root password ({}): {error}", path.display())
     };
     let stored = match fs::read(&path) {
         Ok(bytes) => Some(parse_stored_hash(&bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(failed("read", error)),
     };
-    let invalid = || PasswordFileError(PasswordFileErrorKind::Invalid(path.clone()));
+    let invalid = || {
+        format!(
+            "invalid password hash in {}: set CORELOG_ROOT_PASSWORD to replace it",
+            path.display()
+        )
+    };
     let superseded = table.superseded_root_password().filter(|_| matches!(stored, Some(Some(_))));
     let given =
         given.filter(|it| !superseded.is_some_and(|old| hasher.verify(Some(old), it.bytes())));
@@ -120,7 +112,7 @@ mod tests {
     fn resolve_root_password(
         data: &Path,
         given: Option<&RootPassword>,
-    ) -> Result<ResolvedPassword, PasswordFileError> {
+    ) -> Result<ResolvedPassword, String> {
         let mut table = users::file::load(data).unwrap();
         super::resolve_root_password(data, given, &mut table, &mut Hasher::default())
     }
@@ -181,8 +173,7 @@ mod tests {
     fn an_invalid_hash_file_is_an_error_unless_a_password_is_configured() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(PASSWORD_HASH_FILE_NAME), b"secret\xff").unwrap();
-        let error =
-            resolve_root_password(dir.path(), None).err().expect("the hash is invalid").to_string();
+        let error = resolve_root_password(dir.path(), None).err().expect("the hash is invalid");
         assert!(error.contains("root-password") && !error.contains("secret"), "{error}");
         // A temporary file left by a crash does not prevent the replacement.
         fs::write(dir.path().join("root-password.new"), "half").unwrap();

@@ -14,6 +14,6 @@ mod login_rate_limit;
 
 pub(crate) use authenticator::{Authenticator, ThrottleReason};
 pub(crate) use file::PASSWORD_HASH_FILE_NAME as FILE_NAME;
-pub use file::PasswordFileError;
+
 pub(crate) use file::{is_well_formed, resolve_root_password, store_root_password_hash};
 pub(crate) use hash::Hasher;

@@ -37,6 +37,7 @@ pub(crate) use memory_plan::{MemoryPlan, MemoryShortage, PlannedBudgets};
 pub(crate) use oversized_batches::{OversizedBatchBudget, PollMemoryReservation};
 pub(crate) use signal::Signal;
 
+use crate::config::{size, time};
 use crate::wire::frame::{FRAME_BYTES_MAX, HEADER_LEN};
 
 const KIB: usize = 1 << 10;
@@ -56,63 +57,66 @@ pub(crate) const RECEIVE_CHUNK_BYTES: usize = 4 * KIB;
 pub(crate) const SMALL_BODY_BYTES_MAX: usize = 64 * KIB;
 
 /// The resource limits and timeouts for clients. They are fixed when the broker starts.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 pub struct ClientsMay {
-    /// The limit on concurrent connections; further ones are closed at once. It is capped at half
-    /// of the process's open file limit. Default 8,192.
+    /// Maximum number of connections, capped at half of the open file limit.
+    #[arg(value_name = "N", default_value = "8192")]
     pub connections: usize,
-    /// The limit on connections per shard, to which the kernel assigns them at random. By default
-    /// there is no separate limit. A value below `connections` disables the migration of
-    /// connections to their partition's shard.
-    pub connections_per_shard: usize,
-    /// The maximum size of a frame including its header, in bytes: from 64 KiB plus the 256-byte
-    /// header to 64 MiB, the default. A longer frame closes its connection.
+    /// Maximum number of connections per shard; no separate limit by default.
+    ///
+    /// The kernel assigns connections to shards at random. A value below `connections` disables the
+    /// migration of connections to their partition's shard.
+    #[arg(value_name = "N")]
+    pub connections_per_shard: Option<usize>,
+    /// Maximum request frame size, up to 64 MiB.
+    ///
+    /// It includes the 256-byte header, and is at least 64 KiB more. A longer frame closes its
+    /// connection.
+    #[arg(value_name = "SIZE", value_parser = size, default_value_t = FRAME_BYTES_MAX)]
     pub frame_bytes: usize,
-    /// The total bytes for request bodies over 3,840 bytes, while they are received or served. Each
-    /// shard gets an equal share, of which a quarter is reserved for bodies up to 64 KiB. When a
-    /// share is exhausted, socket reads pause. A body that exceeds a shard's share is admitted
-    /// while the shard holds no other large body.
+    /// Total memory for requests over 4 KiB; when it is exhausted, socket reads pause. The default
+    /// grows with the number of shards.
     ///
-    /// The default is 256 MiB. With many shards it is raised to 64 MiB per shard, but not beyond an
-    /// eighth of the memory.
+    /// Each shard gets an equal share, of which a quarter is reserved for bodies up to 64 KiB. A body
+    /// that exceeds a shard's share is admitted while the shard holds no other large body. With many
+    /// shards the default is raised to 64 MiB per shard, but not beyond an eighth of the memory.
+    #[arg(value_name = "SIZE", value_parser = size, default_value = "256MiB")]
     pub frame_memory: usize,
-    /// The total bytes for replies that clients have not read yet. Each shard gets an equal share.
-    /// Before a poll starts, it waits to reserve its largest expected reply (`poll_bytes` of the
-    /// engine's limits). The budget can be exceeded only by a single batch that is longer than
-    /// `poll_bytes`, which clients can send only if `frame_bytes` is above `poll_bytes`.
+    /// Total memory for unsent replies; the default grows with the number of shards.
     ///
-    /// The default is 256 MiB. With many shards it is raised to 128 MiB per shard, but not beyond
-    /// an eighth of the memory.
+    /// Each shard gets an equal share. Before a poll starts, it waits to reserve its largest expected
+    /// reply (`poll_bytes` of the engine's limits). The budget can be exceeded only by a single batch
+    /// that is longer than `poll_bytes`, which clients can send only if `frame_bytes` is above
+    /// `poll_bytes`. With many shards the default is raised to 128 MiB per shard, but not beyond an
+    /// eighth of the memory.
+    #[arg(value_name = "SIZE", value_parser = size, default_value = "256MiB")]
     pub reply_memory: usize,
-    /// The failed logins that are allowed per minute from one address (for IPv6, one /64 network).
-    /// Further attempts are rejected without a check until the rate allows another. Default 20.
-    pub failed_logins: u32,
-    /// The time limit from connecting to logging in. Default 60 s.
+    /// Failed logins allowed per address per minute; further attempts are rejected.
+    ///
+    /// For IPv6, an address is one /64 network.
+    #[arg(value_name = "N", default_value = "20")]
+    pub failed_logins: usize,
+    /// Close a connection that has not logged in within this time.
+    #[arg(value_name = "TIME", value_parser = time, default_value = "1m")]
     pub login_timeout: Duration,
-    /// How long a connection may send no frame. SDK clients send one every 5 s. Default 5 min.
+    /// Close a connection that sends no request for this long.
+    ///
+    /// SDK clients send one every 5 s.
+    #[arg(value_name = "TIME", value_parser = time, default_value = "5m")]
     pub idle_timeout: Duration,
-    /// The time limit from the first byte of a frame to its last. Default 30 s, which is the
-    /// clients' own timeout.
+    /// Close a connection that takes longer than this to send one frame.
+    ///
+    /// The default is the clients' own timeout.
+    #[arg(value_name = "TIME", value_parser = time, default_value = "30s")]
     pub frame_timeout: Duration,
-    /// The time limit for a client to read a reply. Default 30 s.
+    /// Close a connection that takes longer than this to read a reply.
+    #[arg(value_name = "TIME", value_parser = time, default_value = "30s")]
     pub reply_timeout: Duration,
 }
 
 impl Default for ClientsMay {
     fn default() -> ClientsMay {
-        let secs = Duration::from_secs;
-        ClientsMay {
-            connections: 8192,
-            connections_per_shard: usize::MAX,
-            frame_bytes: FRAME_BYTES_MAX,
-            frame_memory: 256 * MIB,
-            reply_memory: 256 * MIB,
-            failed_logins: 20,
-            login_timeout: secs(60),
-            idle_timeout: secs(300),
-            frame_timeout: secs(30),
-            reply_timeout: secs(30),
-        }
+        crate::config::defaults()
     }
 }
 
@@ -131,10 +135,10 @@ impl ClientsMay {
     pub(crate) fn validate(&self) -> Result<(), (&'static str, String)> {
         let counts = [
             ("connections", self.connections, 1, usize::MAX),
-            ("connections_per_shard", self.connections_per_shard, 1, usize::MAX),
+            ("connections_per_shard", self.connections_per_shard.unwrap_or(1), 1, usize::MAX),
             ("frame_bytes", self.frame_bytes, SMALL_BODY_BYTES_MAX + HEADER_LEN, FRAME_BYTES_MAX),
             ("frame_memory", self.frame_memory, MIB, usize::MAX),
-            ("failed_logins", self.failed_logins as usize, 1, u32::MAX as usize),
+            ("failed_logins", self.failed_logins, 1, u32::MAX as usize),
             ("reply_memory", self.reply_memory, MIB, usize::MAX),
         ];
         for (name, value, min, max) in counts {
@@ -168,7 +172,7 @@ mod tests {
         type SetInvalidLimit = fn(&mut ClientsMay);
         let wrong: [(&str, SetInvalidLimit); 8] = [
             ("connections", |limits| limits.connections = 0),
-            ("connections_per_shard", |limits| limits.connections_per_shard = 0),
+            ("connections_per_shard", |limits| limits.connections_per_shard = Some(0)),
             ("frame_bytes", |limits| limits.frame_bytes = FRAME_BYTES_MAX + 1),
             ("frame_bytes", |limits| limits.frame_bytes = SMALL_BODY_BYTES_MAX),
             ("frame_memory", |limits| limits.frame_memory = 0),

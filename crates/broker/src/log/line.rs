@@ -1,155 +1,116 @@
 //! Formats one event as a line of text or JSON. Fields may contain client input, so they are
 //! escaped and cannot end the line or control the terminal.
+//!
+//! The formats of `tracing-subscriber` omit the event's name, do not limit a value's length, and
+//! write the line feeds of a displayed value as they are.
 
 use std::fmt::{self, Write};
-use std::time::SystemTime;
 
 use tracing::field::{Field, Visit};
-use tracing::{Event, Metadata};
+use tracing::{Event, Subscriber};
+use tracing_subscriber::fmt::FmtContext;
+use tracing_subscriber::fmt::format::{FormatEvent, FormatFields, Writer};
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
+use tracing_subscriber::registry::LookupSpan;
 
 use super::LogFormat;
 
 /// The maximum length of a field's value, in characters. SDK names and paths can be long.
 const FIELD_VALUE_CHARS_MAX: usize = 1024;
 
-/// Formats `event` as a line, including the final newline.
-pub(super) fn format_line(event: &Event<'_>, format: LogFormat, now: SystemTime) -> String {
-    let mut fields =
-        FormattedFields { format, message: String::new(), key_value_pairs: String::new() };
-    event.record(&mut fields);
-    let mut line = String::with_capacity(160);
-    let written = match format {
-        LogFormat::Text => write_text(&mut line, event.metadata(), &fields, now),
-        LogFormat::Json => write_json(&mut line, event.metadata(), &fields, now),
-    };
-    written.expect("writing to a String cannot fail");
-    line
-}
-
-fn write_text(
-    out: &mut String,
-    metadata: &Metadata<'_>,
-    fields: &FormattedFields,
-    now: SystemTime,
-) -> fmt::Result {
-    let time = humantime::format_rfc3339_micros(now);
-    write!(
-        out,
-        "{time} {:>5} {} {}: {}",
-        metadata.level(),
-        metadata.target(),
-        metadata.name(),
-        fields.message
-    )?;
-    writeln!(out, "{}", fields.key_value_pairs)
-}
-
-fn write_json(
-    out: &mut String,
-    metadata: &Metadata<'_>,
-    fields: &FormattedFields,
-    now: SystemTime,
-) -> fmt::Result {
-    let time = humantime::format_rfc3339_micros(now);
-    write!(
-        out,
-        r#"{{"time":"{time}","level":"{}","target":"{}""#,
-        metadata.level(),
-        metadata.target()
-    )?;
-    write!(out, r#","event":"{}","message":"{}""#, metadata.name(), fields.message)?;
-    writeln!(out, "{}}}", fields.key_value_pairs)
+impl<S, N> FormatEvent<S, N> for LogFormat
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(
+        &self,
+        _: &FmtContext<'_, S, N>,
+        mut out: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let mut fields = Fields { format: *self, message: String::new(), pairs: String::new() };
+        event.record(&mut fields);
+        let Fields { message, pairs, .. } = fields;
+        let mut time = String::new();
+        SystemTime.format_time(&mut Writer::new(&mut time))?;
+        let level = event.metadata().level();
+        let target = event.metadata().target();
+        let name = event.metadata().name();
+        match self {
+            LogFormat::Text => writeln!(out, "{time} {level:>5} {target} {name}: {message}{pairs}"),
+            LogFormat::Json => writeln!(
+                out,
+                r#"{{"time":"{time}","level":"{level}","target":"{target}","event":"{name}","message":"{message}"{pairs}}}"#
+            ),
+        }
+    }
 }
 
 /// The formatted fields of an event.
-struct FormattedFields {
+struct Fields {
     format: LogFormat,
     message: String,
-    key_value_pairs: String,
+    pairs: String,
 }
 
-impl FormattedFields {
-    /// Appends a non-numeric value, escaped and quoted as necessary.
-    fn push_text(&mut self, field: &Field, value: &dyn fmt::Display) {
-        let mut escaped = EscapingWriter {
-            format: self.format,
-            out: String::new(),
-            remaining_chars: FIELD_VALUE_CHARS_MAX,
+impl Fields {
+    /// Appends a number, or a text that is escaped and quoted as necessary.
+    fn push(&mut self, field: &Field, value: impl fmt::Display) {
+        let _ = match self.format {
+            LogFormat::Json => write!(self.pairs, r#","{field}":{value}"#),
+            LogFormat::Text => write!(self.pairs, " {field}={value}"),
         };
-        // An error only means that the value was truncated.
-        let _ = write!(escaped, "{value}");
-        let value = escaped.out;
-        let name = field.name();
-        let others = &mut self.key_value_pairs;
-        if name == "message" {
-            self.message = value;
-            return;
-        }
-        let bare = !value.is_empty() && !value.contains([' ', '=']);
-        let written = match self.format {
-            LogFormat::Json => write!(others, r#","{name}":"{value}""#),
-            LogFormat::Text if bare => write!(others, " {name}={value}"),
-            LogFormat::Text => write!(others, r#" {name}="{value}""#),
-        };
-        written.expect("writing to a String cannot fail");
-    }
-
-    fn push_number(&mut self, field: &Field, value: &dyn fmt::Display) {
-        let name = field.name();
-        let others = &mut self.key_value_pairs;
-        let written = match self.format {
-            LogFormat::Json => write!(others, r#","{name}":{value}"#),
-            // Omit the usual `suppressed=0` from text lines.
-            LogFormat::Text if name == "suppressed" && value.to_string() == "0" => Ok(()),
-            LogFormat::Text => write!(others, " {name}={value}"),
-        };
-        written.expect("writing to a String cannot fail");
     }
 }
 
-impl Visit for FormattedFields {
+impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.push_text(field, &format_args!("{value:?}"));
+        self.record_str(field, &format!("{value:?}"));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.push_text(field, &value);
+        let value = escape(value.chars().take(FIELD_VALUE_CHARS_MAX), self.format);
+        if field.name() == "message" {
+            self.message = value;
+        } else if self.format == LogFormat::Json || value.is_empty() || value.contains([' ', '=']) {
+            self.push(field, format_args!("\"{value}\""));
+        } else {
+            self.push(field, value);
+        }
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.push_number(field, &value);
+        // Omit the usual `suppressed=0` from text lines.
+        if (self.format, field.name(), value) != (LogFormat::Text, "suppressed", 0) {
+            self.push(field, value);
+        }
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.push_number(field, &value);
+        self.push(field, value);
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.push_number(field, &value);
+        self.push(field, value);
     }
 }
 
-/// A writer that escapes quotes, backslashes and control characters, and truncates after
-/// `remaining_chars` characters.
-struct EscapingWriter {
-    format: LogFormat,
-    out: String,
-    remaining_chars: usize,
+/// Escapes `text` for a string of JSON or TOML, without leaving any control character.
+pub(crate) fn escape_as_json(text: &str) -> String {
+    escape(text.chars(), LogFormat::Json)
 }
 
-impl Write for EscapingWriter {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        for char in text.chars() {
-            self.remaining_chars = self.remaining_chars.checked_sub(1).ok_or(fmt::Error)?;
-            match char {
-                '"' | '\\' => self.out.extend(['\\', char]),
-                char if char.is_control() => match self.format {
-                    LogFormat::Json => write!(self.out, "\\u{:04x}", u32::from(char))?,
-                    LogFormat::Text => self.out.extend(char.escape_default()),
-                },
-                char => self.out.push(char),
-            }
+/// Escapes quotes, backslashes and control characters.
+fn escape(chars: impl Iterator<Item = char>, format: LogFormat) -> String {
+    let mut out = String::new();
+    for char in chars {
+        match (char, format) {
+            ('"' | '\\', _) => out.extend(['\\', char]),
+            _ if !char.is_control() => out.push(char),
+            (_, LogFormat::Json) => out += &format!("\\u{:04x}", u32::from(char)),
+            (_, LogFormat::Text) => out.extend(char.escape_default()),
         }
-        Ok(())
     }
+    out
 }

@@ -1,13 +1,12 @@
 //! The program's subscriber: filters events by level, formats them and queues them for the writer.
 
-use std::time::SystemTime;
+use std::sync::Arc;
 
+use tracing::Subscriber;
 use tracing::level_filters::LevelFilter;
-use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::filter_fn;
-use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+use tracing_subscriber::layer::SubscriberExt;
 
-use super::line::format_line;
 use super::writer::LogWriter;
 use super::{LogFormat, LogLevel};
 
@@ -36,25 +35,14 @@ pub(super) fn subscriber(
         let target = metadata.target();
         !metadata.is_span() && *metadata.level() <= level && !is_client(target) && !is_raft(target)
     });
-    let lines = LineLayer { format, writer };
+    let lines = tracing_subscriber::fmt::layer().event_format(format).with_writer(Arc::new(writer));
     tracing_subscriber::registry().with(lines).with(filter.with_max_level_hint(level))
-}
-
-struct LineLayer {
-    format: LogFormat,
-    writer: LogWriter,
-}
-
-impl<S: Subscriber> Layer<S> for LineLayer {
-    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        self.writer.enqueue(format_line(event, self.format, SystemTime::now()));
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::io::{self, Write};
-    use std::sync::{Arc, Mutex};
+    use std::sync::Mutex;
 
     use tracing::{debug, warn};
 

@@ -25,7 +25,7 @@ pub(super) struct LogWriter {
 }
 
 enum WriterMessage {
-    Line(String),
+    Line(Vec<u8>),
     /// Acknowledged when all earlier lines are written.
     Flush(SyncSender<()>),
 }
@@ -49,14 +49,6 @@ impl LogWriter {
         Ok(LogWriter { queue, dropped_lines })
     }
 
-    /// Queues `line`, which must end with a newline. If the queue is full, the line is dropped and
-    /// counted. Never blocks.
-    pub(super) fn enqueue(&self, line: String) {
-        if self.queue.try_send(WriterMessage::Line(line)).is_err() {
-            self.dropped_lines.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
     /// Waits up to [`FLUSH_TIMEOUT`] until all queued lines are written.
     pub(super) fn flush(&self) {
         let (done, written) = sync_channel(1);
@@ -73,6 +65,21 @@ impl LogWriter {
     }
 }
 
+impl Write for &LogWriter {
+    /// Queues `line`, which must be one whole line. If the queue is full, the line is dropped and
+    /// counted. Never blocks.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        if self.queue.try_send(WriterMessage::Line(line.to_vec())).is_err() {
+            self.dropped_lines.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 fn run_writer_thread(
     mut out: impl Write,
     messages: &Receiver<WriterMessage>,
@@ -81,7 +88,7 @@ fn run_writer_thread(
     for message in messages {
         // Write errors are ignored, because there is nowhere to report them.
         match message {
-            WriterMessage::Line(line) => drop(out.write_all(line.as_bytes())),
+            WriterMessage::Line(line) => drop(out.write_all(&line)),
             WriterMessage::Flush(done) => drop(done.try_send(())),
         }
         match dropped_lines.swap(0, Ordering::Relaxed) {
@@ -122,7 +129,7 @@ mod tests {
         let writer =
             LogWriter::start(BlockedOutput { unblock_receiver: go_receiver, lines }).unwrap();
         for number in 0..10 * QUEUE_CAPACITY {
-            writer.enqueue(format!("{number}\n"));
+            (&writer).write_all(format!("{number}\n").as_bytes()).unwrap();
         }
         drop(go);
         drop(writer);
@@ -139,7 +146,7 @@ mod tests {
         let (lines, read) = channel();
         let writer =
             LogWriter::start(BlockedOutput { unblock_receiver: go_receiver, lines }).unwrap();
-        writer.enqueue("last words\n".to_owned());
+        (&writer).write_all(b"last words\n").unwrap();
         drop(go);
         writer.flush();
         assert_eq!(read.try_recv().unwrap(), "last words\n");

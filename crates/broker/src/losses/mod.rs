@@ -6,13 +6,14 @@ pub(crate) mod requests;
 
 use std::time::{Duration, Instant};
 
+use clap::builder::{StringValueParser, TypedValueParser};
 use corelog::internal::LossId;
 use corelog::internal::format::tier::{OWNER_FILE, READ_ONLY_FILE};
 
 use self::requests::{LossRow, LossStatus, Reply, Request};
-use crate::Config;
 use crate::backup::progress::{Measurement, Work, watch_broker, watch_engine};
 use crate::backup::{offline, socket};
+use crate::{Config, Error};
 
 /// The engine stops listing at this many losses, so a list of this length may be incomplete.
 const LISTED_LOSSES_MAX: usize = 1000;
@@ -24,15 +25,21 @@ const LIST_AT_LIMIT_NOTICE: &str = "This list is at its limit, so it may be part
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The options of `corelog-broker losses`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
+#[derive(Debug, Clone, clap::Args)]
 pub struct LossOptions {
-    /// Verify every message, not only the segments that are known to be damaged.
-    pub full: bool,
-    /// The ids of the losses to accept, or `all`.
-    pub accept: Vec<String>,
-    /// The time for listing and accepting together. The default is a minute, or no limit with `full`.
-    pub timeout: Option<Duration>,
+    /// Verify every message, including the evicted ones, not only known damage.
+    #[arg(long)]
+    full: bool,
+    /// Give up these losses, or `all`, after a confirmation.
+    #[arg(long, value_name = "ID", num_args = 1.., value_delimiter = ',')]
+    #[arg(value_parser = StringValueParser::new().map(|id| id.trim().to_ascii_lowercase()))]
+    accept: Vec<String>,
+    /// Accept without a prompt.
+    #[arg(long, requires = "accept")]
+    yes: bool,
+    /// Stop after this long; by default 1min, or never with --full.
+    #[arg(long, value_name = "TIME", value_parser = crate::config::time)]
+    timeout: Option<Duration>,
 }
 
 impl LossOptions {
@@ -41,17 +48,8 @@ impl LossOptions {
     }
 }
 
-/// The command failed, or a loss remains.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct LossError(String);
-
-fn loss_error(why: impl ToString) -> LossError {
-    LossError(why.to_string())
-}
-
 /// Runs the command through the broker that runs on `config.data`, or opens that directory if no
-/// broker runs. It passes its output to `print`, and accepts nothing unless `confirm` returns true.
+/// broker runs. It passes its output to `print`, and calls `confirm` unless `--yes` is given.
 ///
 /// # Errors
 /// A listing has found losses, or a chosen one was not accepted.
@@ -60,9 +58,9 @@ pub fn resolve_losses(
     options: &LossOptions,
     print: impl Fn(&str) + Sync,
     confirm: impl Fn() -> bool + Sync,
-) -> Result<(), LossError> {
+) -> Result<(), Error> {
     let data = &config.data;
-    if let Some(broker) = socket::connect(data).map_err(loss_error)? {
+    if let Some(broker) = socket::connect(data)? {
         let mut first = Some(broker);
         let send_request = |request: Request| {
             let _watch = request.reads_all().then(|| watch_broker(data, Work::FullLossSearch));
@@ -79,19 +77,16 @@ pub fn resolve_losses(
         );
     }
     if corelog_cluster::is_member(data) {
-        return Err(loss_error(
-            "start this node first, so that it can try the copies of its peers",
-        ));
+        return Err("start this node first, so that it can try the copies of its peers".into());
     }
     let is_tiered = [OWNER_FILE, READ_ONLY_FILE].iter().any(|name| data.join(name).exists());
     if is_tiered && config.tier.location.is_none() {
-        return Err(loss_error(
-            "this directory is tiered; name its bucket with --tier, or start the broker",
-        ));
+        return Err(
+            "this directory is tiered; name its bucket with --tier, or start the broker".into()
+        );
     }
     let work = || {
-        let engine =
-            offline::open(config, config.tier.open().map_err(loss_error)?).map_err(loss_error)?;
+        let engine = offline::open(config, config.tier.open()?)?;
         recovery_summary::describe(engine.opened()).iter().for_each(|line| print(line));
         let send_request = |request: Request| {
             let watch = || watch_engine(engine.client(), Measurement::of_full_loss_search);
@@ -108,7 +103,7 @@ pub fn resolve_losses(
         }
         result
     };
-    offline::run_as_catalog_owner(config, work).map_err(loss_error)?
+    offline::run_as_catalog_owner(config, work)?
 }
 
 fn list_and_accept_losses(
@@ -117,12 +112,12 @@ fn list_and_accept_losses(
     print: &dyn Fn(&str),
     confirm: &dyn Fn() -> bool,
     restart_advice: &str,
-) -> Result<(), LossError> {
+) -> Result<(), Error> {
     let began = Instant::now();
     let timeout = options.time_limit();
     let mut rows = match send_request(Request::List { reads_all: options.full, timeout }) {
         Reply::Listed(rows) => rows,
-        other => return Err(loss_error(failure_reason(other))),
+        other => return Err(failure_reason(other).into()),
     };
     // Compute the remaining time before asking the operator for confirmation, so that the time
     // spent at the prompt does not count.
@@ -133,9 +128,10 @@ fn list_and_accept_losses(
         rows.iter()
             .filter(|row| row.kind == LossStatus::Unverified)
             .for_each(|row| print(&row.text));
-        return Err(loss_error(format!(
+        return Err(format!(
             "no loss has the id {id:?}, so nothing was accepted; list them without --accept"
-        )));
+        )
+        .into());
     }
     let is_chosen = |row: &LossRow| options.accept.iter().any(|id| id == "all" || *id == row.id);
     let is_complete = options.accept.is_empty() || rows.iter().all(is_chosen);
@@ -152,14 +148,12 @@ fn list_and_accept_losses(
     }
     if !rows.is_empty() {
         if options.accept.is_empty() {
-            return Err(loss_error(format!(
-                "unresolved losses: {}. {}",
-                rows.len(),
-                operator_advice(&rows)
-            )));
+            return Err(
+                format!("unresolved losses: {}. {}", rows.len(), operator_advice(&rows)).into()
+            );
         }
-        if !confirm() {
-            return Err(loss_error("nothing was accepted; type yes at a terminal, or add --yes"));
+        if !options.yes && !confirm() {
+            return Err("nothing was accepted; type yes at a terminal, or add --yes".into());
         }
         report_accept_results(
             &rows,
@@ -169,7 +163,7 @@ fn list_and_accept_losses(
         )?;
     }
     if unverified > 0 {
-        return Err(loss_error(format!("not verified: {unverified}. {RETRY_ADVICE}")));
+        return Err(format!("not verified: {unverified}. {RETRY_ADVICE}").into());
     }
     if rows.is_empty() && is_complete {
         print(match options.full {
@@ -198,11 +192,11 @@ fn send_accept_requests(
     rows: &[LossRow],
     timeout: Option<Duration>,
     send_request: impl FnOnce(Request) -> Reply,
-) -> Result<Vec<Reply>, LossError> {
+) -> Result<Vec<Reply>, Error> {
     let losses = rows.iter().map(|row| (row.id.clone(), row.evidence.clone())).collect();
     match send_request(Request::AcceptEach { losses, timeout }) {
         Reply::Each(replies) => Ok(replies),
-        other => Err(loss_error(failure_reason(other))),
+        other => Err(failure_reason(other).into()),
     }
 }
 
@@ -211,7 +205,7 @@ fn report_accept_results(
     replies: Vec<Reply>,
     print: &dyn Fn(&str),
     restart_advice: &str,
-) -> Result<(), LossError> {
+) -> Result<(), Error> {
     let mut refused = 0;
     for (LossRow { id, .. }, reply) in rows.iter().zip(replies) {
         print(&match reply {
@@ -224,9 +218,9 @@ fn report_accept_results(
         });
     }
     if refused > 0 {
-        Err(loss_error(format!("losses not accepted: {refused}. {RETRY_ADVICE}")))
+        Err(format!("losses not accepted: {refused}. {RETRY_ADVICE}").into())
     } else if rows.len() >= LISTED_LOSSES_MAX {
-        Err(loss_error("the list was at its limit, so more losses may remain; run this again"))
+        Err("the list was at its limit, so more losses may remain; run this again".into())
     } else {
         Ok(())
     }

@@ -87,8 +87,9 @@ pub(crate) fn admit_connection(
     local: SocketAddr,
 ) -> Result<Session, ConnectionError> {
     let limits = &server.shared.client_limits;
-    if server.connections.count() > limits.connections_per_shard {
-        return Err(ConnectionError::TooManyConnections(limits.connections_per_shard));
+    if let Some(max) = limits.connections_per_shard.filter(|max| server.connections.count() > *max)
+    {
+        return Err(ConnectionError::TooManyConnections(max));
     }
     let registration = server.shared.clients.register(peer, limits.connections);
     let registration =
@@ -292,8 +293,9 @@ fn migration_target<'a>(
     let shared = &*server.shared;
     // Migration is disabled under a per-shard connection limit, because a full target shard would
     // have to close an established connection.
+    let limits = &shared.client_limits;
     if server.shard.owns(partition)
-        || shared.client_limits.connections_per_shard < shared.client_limits.connections
+        || limits.connections_per_shard.is_some_and(|max| max < limits.connections)
     {
         return None;
     }

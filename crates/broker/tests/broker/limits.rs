@@ -122,7 +122,7 @@ fn a_client_that_does_not_read_its_replies_is_disconnected() {
 
 #[test]
 fn connections_beyond_the_limit_are_closed() {
-    for (connections, per_shard) in [(3, usize::MAX), (100, 3)] {
+    for (connections, per_shard) in [(3, None), (100, Some(3))] {
         let broker = start_with_limits(move |limits| {
             (limits.connections, limits.connections_per_shard) = (connections, per_shard);
         });

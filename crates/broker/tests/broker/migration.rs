@@ -14,7 +14,7 @@ const MIGRATIONS_METRIC: &str = "corelog_broker_connections_moved_total";
 /// More consecutive requests than are needed to trigger a migration.
 const REQUESTS_TO_TRIGGER_MIGRATION: usize = 70;
 
-fn start_broker_with_topic(connections_per_shard: usize) -> (TestBroker, Client) {
+fn start_broker_with_topic(connections_per_shard: Option<usize>) -> (TestBroker, Client) {
     let broker = TestBroker::start_with(move |config| {
         config.metrics = Some("127.0.0.1:0".parse().unwrap());
         config.clients.connections_per_shard = connections_per_shard;
@@ -31,7 +31,7 @@ fn send_enough_to_trigger_migration(client: &mut Client, partition: u32) {
 
 #[test]
 fn pipelined_requests_keep_their_order_when_the_connection_migrates_between_shards() {
-    let (broker, mut client) = start_broker_with_topic(usize::MAX);
+    let (broker, mut client) = start_broker_with_topic(None);
     send_enough_to_trigger_migration(&mut client, 3);
     let before = broker.http().metric(MIGRATIONS_METRIC);
     let count = 20 * REQUESTS_TO_TRIGGER_MIGRATION;
@@ -62,7 +62,7 @@ fn pipelined_requests_keep_their_order_when_the_connection_migrates_between_shar
 
 #[test]
 fn shutdown_closes_a_consumer_connection_that_has_migrated_to_another_shard() {
-    let (mut broker, mut client) = start_broker_with_topic(usize::MAX);
+    let (mut broker, mut client) = start_broker_with_topic(None);
     send_enough_to_trigger_migration(&mut client, 0);
     let before = broker.http().metric(MIGRATIONS_METRIC);
     let body = encode_poll(&ENCODED_CONSUMER, Some(1), PollFrom::First, 1, false);
@@ -75,7 +75,7 @@ fn shutdown_closes_a_consumer_connection_that_has_migrated_to_another_shard() {
 
 #[test]
 fn a_connection_that_keeps_polling_100_kb_migrates_to_the_partitions_shard() {
-    let (broker, mut client) = start_broker_with_topic(usize::MAX);
+    let (broker, mut client) = start_broker_with_topic(None);
     assert_eq!(send(&mut client, &partition_selector(1), &[&*"x".repeat(1000); 100]).status(), 0);
     send_enough_to_trigger_migration(&mut client, 0);
     let before = broker.http().metric(MIGRATIONS_METRIC);
@@ -87,7 +87,7 @@ fn a_connection_that_keeps_polling_100_kb_migrates_to_the_partitions_shard() {
 
 #[test]
 fn a_connection_that_migrates_during_a_stop_gets_its_reply_and_closes_cleanly() {
-    let (mut broker, mut client) = start_broker_with_topic(usize::MAX);
+    let (mut broker, mut client) = start_broker_with_topic(None);
     send_enough_to_trigger_migration(&mut client, 0);
     (0..62).for_each(|_| assert_eq!(send(&mut client, &partition_selector(1), &["x"]).status(), 0));
     // Begin the request that triggers the migration before the previous request gets its reply.
@@ -115,7 +115,7 @@ fn a_connection_that_migrates_during_a_stop_gets_its_reply_and_closes_cleanly() 
 
 #[test]
 fn connections_that_use_the_same_partition_do_not_all_migrate_to_its_shard() {
-    let (broker, _) = start_broker_with_topic(usize::MAX);
+    let (broker, _) = start_broker_with_topic(None);
     let mut clients: Vec<Client> = (0..7).map(|_| broker.log_in()).collect();
     clients
         .iter_mut()
@@ -128,7 +128,7 @@ fn connections_that_use_the_same_partition_do_not_all_migrate_to_its_shard() {
 
 #[test]
 fn no_connection_migrates_if_a_shard_could_reach_its_connection_limit() {
-    let (broker, mut client) = start_broker_with_topic(1);
+    let (broker, mut client) = start_broker_with_topic(Some(1));
     (0..2).for_each(|partition| send_enough_to_trigger_migration(&mut client, partition));
     broker.http().await_metric_value(MIGRATIONS_METRIC, 0.0);
 }

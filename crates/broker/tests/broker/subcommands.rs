@@ -49,11 +49,8 @@ fn an_option_of_a_feature_that_is_off_gets_a_warning() {
         ("--cluster-checkpoint 9s", "--cluster-listen 127.0.0.1:1"),
         ("--journal false --journal-bytes 1MiB", "--journal auto"),
     ] {
-        assert_eq!(parse_args(flags).unwrap().warnings().len(), 1, "{flags}");
-        assert!(
-            parse_args(&format!("{flags} {feature}")).unwrap().warnings().is_empty(),
-            "{flags}"
-        );
+        assert_eq!(parse_args(flags).unwrap().warnings.len(), 1, "{flags}");
+        assert!(parse_args(&format!("{flags} {feature}")).unwrap().warnings.is_empty(), "{flags}");
     }
     let dir = temp_dir();
     let saved = dir.path().join("saved.toml");
@@ -69,7 +66,7 @@ fn the_tier_flag_gets_a_warning_if_the_data_dir_has_a_control_socket_or_tier_own
     let dir = temp_dir();
     let warnings = |command: &str| {
         let line = format!("{command} --tier ./other --data {}", dir.path().display());
-        parse_args(&line).unwrap().warnings().join("\n")
+        parse_args(&line).unwrap().warnings.join("\n")
     };
     for (file, command) in [("control.sock", "losses"), (OWNER_FILE, "tier discard")] {
         assert_eq!(warnings(command), "");
@@ -88,7 +85,7 @@ fn backup_and_restore_subcommands_refuse_a_destination_inside_the_bucket() {
         let [inside, beside] = ["link/x", "bucket2"]
             .map(|to| parse_args(&format!("{command} {root}/{to} --tier {root}/bucket")));
         assert!(inside.unwrap_err().to_string().contains("inside the bucket"));
-        assert!(beside.unwrap().warnings().is_empty());
+        assert!(beside.unwrap().warnings.is_empty());
     }
 }
 
@@ -104,7 +101,7 @@ fn each_short_help_fits_two_screens_and_has_examples_that_can_be_pasted() {
             // A wrapped example would continue on a line without the program's name.
             let (_, args) = example.split_once("corelog-broker ").expect(example);
             match parse_args(args.split(['|', ')']).next().unwrap()) {
-                Ok(settings) => assert!(settings.warnings().is_empty(), "{example}"),
+                Ok(settings) => assert!(settings.warnings.is_empty(), "{example}"),
                 Err(ConfigError::Document(_) | ConfigError::File { .. }) => {}
                 Err(error) => panic!("{example}: {error}"),
             }
@@ -125,6 +122,33 @@ fn completions_and_manual_pages_list_subcommands_and_options() {
 #[test]
 fn bash_completes_every_command() {
     command_line::assert_bash_completes_every_command(BROKER_EXECUTABLE);
+}
+
+#[test]
+fn shells_complete_the_values_of_options_with_a_fixed_set() {
+    let fish = help_output("completions fish");
+    for (words, values) in [
+        ("--runtime", "ring glommio epoll auto"),
+        ("--log-level", "off error warn info debug trace"),
+        ("--log-format", "text json"),
+        ("--direct-io", "required preferred"),
+        ("--pin", "auto always never"),
+        ("--acknowledge", "appended written durable"),
+        ("--prefault", "true false"),
+        ("print-config --journal", "true false auto"),
+    ] {
+        let script = format!(
+            r#"source <("$0" completions bash); complete=$(complete -p corelog-broker)
+            complete=${{complete#*-F }}; COMP_WORDS=(corelog-broker {words} '')
+            COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1))
+            ${{complete%% *}} corelog-broker '' ${{COMP_WORDS[-2]}}; echo "${{COMPREPLY[*]}}""#
+        );
+        let bash =
+            std::process::Command::new("bash").args(["-c", &script, BROKER_EXECUTABLE]).output();
+        assert_eq!(String::from_utf8(bash.unwrap().stdout).unwrap().trim(), values, "{words}");
+        let flag = format!(" -l {} ", words.rsplit("--").next().unwrap());
+        assert!(fish.lines().any(|line| line.contains(&flag) && line.contains(" -a ")), "{words}");
+    }
 }
 
 #[test]
@@ -161,8 +185,8 @@ fn tuning_options_that_a_commands_help_omits_work_as_flags_variables_and_keys() 
         let variable = |name: &str| (name == "CORELOG_MEMORY_LIMIT").then(|| "1GiB".into());
         let settings = config::read(args, variable).unwrap();
         let broker = &settings.broker;
-        let values = (broker.shards, broker.memory_limit, broker.engine.open_files);
+        let values = (broker.shards, broker.memory_limit, broker.engine.limits().open_files);
         assert_eq!(values, (Some(3), Some(1 << 30), 77), "{command}");
-        assert!(settings.warnings().is_empty(), "{command}");
+        assert!(settings.warnings.is_empty(), "{command}");
     }
 }

@@ -195,7 +195,7 @@ fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
         let sent = (4..).find(|number| !send(*number)).unwrap();
         let back_up = |name: &str| {
             let to = dir.path().join(name);
-            corelog_broker::back_up(&corelog_broker::Config::new(&data), &to)
+            corelog_broker::back_up(&corelog_broker::Config::new(&data), &to, Default::default())
                 .unwrap_or_else(|error| panic!("{kind}, journal {journal}, {name}: {error}"));
             let copy = TestBroker::start_with(move |config| config.data.clone_from(&to));
             let mut client = copy.log_in();
@@ -207,14 +207,14 @@ fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
                 assert_eq!(crate::messages::send(&mut client, &partition, &["x"]).status(), 0);
             }
         };
-        back_up("running");
+        back_up("running", Default::default());
         // On btrfs a write has failed. Wait for the health checks, which reopen the poisoned
         // partition.
         broker.http().await_metric_increase("corelog_broker_health_checks_total", 4);
-        back_up("reopened");
+        back_up("reopened", Default::default());
         assert!(verify_and_count_messages(&mut client) >= sent, "{kind}, journal {journal}");
         drop((client, broker));
-        back_up("stopped");
+        back_up("stopped", Default::default());
     }
 }
 
@@ -242,7 +242,12 @@ fn a_backup_includes_journaled_batches_that_cannot_be_drained_to_a_full_disk() {
     let sent = (1..).find(|number| !append(*number)).unwrap();
     client.backup(path("running")).wait().unwrap();
     drop((client, engine));
-    corelog_broker::back_up(&corelog_broker::Config::new(&data), &path("stopped")).unwrap();
+    corelog_broker::back_up(
+        &corelog_broker::Config::new(&data),
+        &path("stopped"),
+        Default::default(),
+    )
+    .unwrap();
     let segment = data.join("streams/0/topics/0/partitions/0/00000000000000000000.log");
     assert!(fs::metadata(segment).unwrap().len() < sent * PAYLOAD_BYTES as u64, "all was drained");
     for backup in ["running", "stopped"].map(path) {

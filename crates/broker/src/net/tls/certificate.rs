@@ -21,20 +21,15 @@ use crate::log::EventLogger;
 /// The hashes of the certificate file and the key file. `None` for a file that cannot be read.
 pub(super) type CertificateAndKeyFileHashes = [Option<u64>; 2];
 
+const MISSING_FILE_ERROR: &str =
+    "tls_cert and tls_key must be set together; one PEM file may serve as both";
+
 /// The maximum size of a PEM file, far more than any chain needs.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The certificate or its key cannot be used. The message contains nothing of the key.
-#[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub struct TlsError(TlsErrorKind);
-
-#[derive(Debug, thiserror::Error)]
-enum TlsErrorKind {
-    #[error("tls_cert and tls_key must be set together; one PEM file may serve as both")]
-    MissingCertOrKey,
-    #[error("{option}: cannot use {}: {why}", path.display())]
-    File { option: &'static str, path: PathBuf, why: String },
+/// The error for a file that cannot be used. `why` must contain nothing of the key.
+fn file_error(option: &str, path: &Path) -> impl FnOnce(String) -> String {
+    move |why| format!("{option}: cannot use {}: {why}", path.display())
 }
 
 /// The reloadable certificate and key that new connections use.
@@ -55,18 +50,18 @@ struct LoadedCertificate {
 
 impl Certificate {
     /// Loads the certificate chain and its key. Returns `None` if TLS is not configured.
-    pub(crate) fn load(chain: Option<&Path>, key: Option<&Path>) -> Result<Option<Self>, TlsError> {
+    pub(crate) fn load(chain: Option<&Path>, key: Option<&Path>) -> Result<Option<Self>, String> {
         let (chain, key) = match (chain, key) {
             (None, None) => return Ok(None),
             (Some(chain), Some(key)) => (chain.to_owned(), key.to_owned()),
-            _ => return Err(TlsError(TlsErrorKind::MissingCertOrKey)),
+            _ => return Err(MISSING_FILE_ERROR.to_owned()),
         };
         let current = ArcSwap::from_pointee(load(&chain, &key)?);
         Ok(Some(Certificate { chain_path: chain, key_path: key, current }))
     }
 
     /// Reads the files again. After an error the previous certificate stays in use.
-    pub(crate) fn reload(&self, events: &EventLogger) -> Result<(), TlsError> {
+    pub(crate) fn reload(&self, events: &EventLogger) -> Result<(), String> {
         let loaded = load(&self.chain_path, &self.key_path)?;
         // Reject an expired chain only while the current chain is still valid. Otherwise accept it,
         // as startup would.
@@ -92,10 +87,10 @@ impl Certificate {
 
     /// Returns the reason why the broker is not ready, if the certificate has expired.
     pub(crate) fn unready_reason(&self) -> Option<String> {
-        self.check_expiry(self.validity()).err().map(|error| error.to_string())
+        self.check_expiry(self.validity()).err()
     }
 
-    fn check_expiry(&self, validity: Validity) -> Result<(), TlsError> {
+    fn check_expiry(&self, validity: Validity) -> Result<(), String> {
         if !validity.is_expired() {
             return Ok(());
         }
@@ -103,7 +98,7 @@ impl Certificate {
             "the certificate or its issuer expired at {}; renew it",
             validity.expiry_date()
         );
-        Err(TlsError(TlsErrorKind::File { option: "tls_cert", path: self.chain_path.clone(), why }))
+        Err(file_error("tls_cert", &self.chain_path)(why))
     }
 
     /// Returns the hashes of the two PEM files, if they differ from those of the loaded certificate
@@ -127,11 +122,7 @@ fn hash_pem_files(files: [&Result<Vec<u8>, String>; 2]) -> CertificateAndKeyFile
     files.map(|file| file.as_deref().ok().map(xxh3))
 }
 
-fn load(chain_path: &Path, key_path: &Path) -> Result<LoadedCertificate, TlsError> {
-    let failed = |option, path: &Path| {
-        let path = path.to_owned();
-        move |why| TlsError(TlsErrorKind::File { option, path, why })
-    };
+fn load(chain_path: &Path, key_path: &Path) -> Result<LoadedCertificate, String> {
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     // Prefer AES-128, the fastest suite on CPUs with AES instructions. Clients list AES-256 first.
     provider.cipher_suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
@@ -139,12 +130,12 @@ fn load(chain_path: &Path, key_path: &Path) -> Result<LoadedCertificate, TlsErro
     let key = read_pem_file(key_path);
     let file_hashes = hash_pem_files([&chain, &key]);
     let chain =
-        chain.and_then(|text| parse_chain(&text)).map_err(failed("tls_cert", chain_path))?;
+        chain.and_then(|text| parse_chain(&text)).map_err(file_error("tls_cert", chain_path))?;
     let is_ca_certificate = validate_leaf_and_check_is_ca(&chain[0], &provider)
-        .map_err(failed("tls_cert", chain_path))?;
+        .map_err(file_error("tls_cert", chain_path))?;
     let validity =
-        Validity::from_chain(&chain, &provider).map_err(failed("tls_cert", chain_path))?;
-    let key = key.and_then(|text| parse_key(&text)).map_err(failed("tls_key", key_path))?;
+        Validity::from_chain(&chain, &provider).map_err(file_error("tls_cert", chain_path))?;
+    let key = key.and_then(|text| parse_key(&text)).map_err(file_error("tls_key", key_path))?;
     let config = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
@@ -157,7 +148,7 @@ fn load(chain_path: &Path, key_path: &Path) -> Result<LoadedCertificate, TlsErro
                   P-521, or Ed25519"
                 .to_owned(),
         });
-    let mut config = config.map_err(failed("tls_key", key_path))?;
+    let mut config = config.map_err(file_error("tls_key", key_path))?;
     config.ignore_client_order = true;
     // Connections are long-lived, and a session cache would be a lock that all shards share.
     (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);

@@ -13,6 +13,6 @@ mod validity;
 mod watcher;
 
 pub(crate) use certificate::Certificate;
-pub use certificate::TlsError;
+
 pub(super) use stream::{TlsStream, is_client_hello};
 pub(crate) use watcher::CertificateWatcher;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use corelog::backup::BackupOptions;
 use corelog::internal::format::tier::RemoteManifest;
 use corelog::internal::format::{BatchHeader, index_file_name, segment_file_name};
-use corelog_broker::{Config, back_up, back_up_with};
+use corelog_broker::{Config, back_up};
 use corelog_dump::Verdict;
 use corelog_testkit::wait::until;
 
@@ -41,9 +41,9 @@ fn backups_report_or_download_evicted_messages_whether_or_not_the_broker_runs() 
     until("evicted", || first.exists(), |exists| !exists);
     let check = |config: &Config, name: &str| {
         let referring = BackupOptions::default().refer_to_bucket(true);
-        let plain = back_up_with(config, &path(&format!("{name}-plain")), referring).unwrap();
+        let plain = back_up(config, &path(&format!("{name}-plain")), referring).unwrap();
         assert!(plain.to_string().contains("not included: 52 evicted messages"), "{plain}");
-        let whole = back_up(config, &path(name)).unwrap().to_string();
+        let whole = back_up(config, &path(name), Default::default()).unwrap().to_string();
         assert!(whole.ends_with(&format!("bytes downloaded: {}", plain.omitted_bytes)), "{whole}");
     };
     check(&untiered, "running");
@@ -51,7 +51,7 @@ fn backups_report_or_download_evicted_messages_whether_or_not_the_broker_runs() 
     let catalog = std::fs::read(path("cold/catalog")).unwrap();
     check(&tiered, "stopped");
     assert_eq!(std::fs::read(path("cold/catalog")).unwrap(), catalog);
-    let error = back_up(&untiered, &path("refused")).unwrap_err().to_string();
+    let error = back_up(&untiered, &path("refused"), Default::default()).unwrap_err().to_string();
     assert!(error.contains("retry with --tier"), "{error}");
     for name in ["running", "stopped"] {
         let copy = start(Config::new(path(name)));
@@ -104,17 +104,16 @@ fn a_backup_fills_the_holes_of_uploaded_segments_from_the_bucket_or_fails() {
     let intact = sealed_bytes(&path("data"));
     let batch_len = BatchHeader::parse(&intact).unwrap().batch_length as usize;
     let options = BackupOptions::default().refer_to_bucket(true).link(true);
-    back_up_with(&tiered("data"), &path("intact"), options).unwrap();
+    back_up(&tiered("data"), &path("intact"), options).unwrap();
     let assert_complete = |name: &str, segments: u64| {
-        let report =
-            back_up_with(&tiered(name), &path(&format!("{name}-backup")), options).unwrap();
+        let report = back_up(&tiered(name), &path(&format!("{name}-backup")), options).unwrap();
         let found = corelog_dump::verdicts(&report.path);
         let is_clean = found.files.iter().all(|it| it.verdict == Verdict::Clean);
         assert!(is_clean && found.lost.is_empty() && found.unread.is_empty(), "{name}: {found:?}");
         assert!(found.ignored.is_empty() && sealed_bytes(&report.path) == intact, "{name}");
         let downloaded = segments * 52 * batch_len as u64;
         assert_eq!((report.omitted_messages, report.downloaded_bytes), (0, downloaded), "{name}");
-        back_up(&tiered(name), &path(&format!("{name}-whole"))).unwrap();
+        back_up(&tiered(name), &path(&format!("{name}-whole")), Default::default()).unwrap();
         assert!(sealed_bytes(&path(&format!("{name}-whole"))) == intact, "{name}");
     };
     let damaged_copy = |name: &str, damage: &dyn Fn(&Path)| {
@@ -147,12 +146,14 @@ fn a_backup_fills_the_holes_of_uploaded_segments_from_the_bucket_or_fails() {
     assert_eq!(short, 8 * batch_len as u64, "the source is not written through a link");
 
     let assert_incomplete = |config: &Config, name: &str| {
-        let error = back_up(config, &path(name)).unwrap_err().to_string();
+        let error = back_up(config, &path(name), Default::default()).unwrap_err().to_string();
         assert!(error.contains("it lacks offsets 60 to 103"), "{error}");
         assert_eq!(fs::metadata(segment_path(&path(name), 52)).unwrap().len(), short);
     };
     assert_incomplete(&Config::new(path("short")), "no tier");
-    let error = back_up(&Config::new(path("middle")), &path("no file")).unwrap_err().to_string();
+    let error = back_up(&Config::new(path("middle")), &path("no file"), Default::default())
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("it lacks offsets 52 to 103"), "{error}");
     fs::remove_dir_all(path("cold").join(incarnation.to_string())).unwrap();
     assert_incomplete(&tiered("short"), "no object");
