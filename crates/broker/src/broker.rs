@@ -19,7 +19,7 @@ use crate::credentials::{self, Authenticator, Hasher};
 use crate::data_location;
 use crate::health::Supervisor;
 use crate::limits::{HeapTrimmer, MemoryPlan};
-use crate::log::EventLogger;
+use crate::log::events;
 use crate::net::listener;
 use crate::net::poller::SocketPoller;
 use crate::net::port::BoundPort;
@@ -102,7 +102,7 @@ impl Broker {
             resources.open_files -= cluster::RESERVED_DESCRIPTORS.min(resources.open_files / 4);
         }
         changes.extend(client_limits.reserve_descriptors(&mut resources));
-        changes.iter().for_each(|change| EventLogger::default().log_limit_adjusted(change));
+        changes.iter().for_each(|change| events::log_limit_adjusted(change));
 
         let port = BoundPort::bind(config.listen).map_err(listen_error(config.listen, "listen"))?;
         let bind = |address| TcpListener::bind(address).map_err(listen_error(address, "metrics"));
@@ -156,7 +156,7 @@ impl Broker {
         let ignored = config.password.as_ref().filter(|_| !root_password.is_configured);
         if ignored.is_some_and(|ignored| !hasher.verify(Some(&root_password.hash), ignored.bytes()))
         {
-            EventLogger::default().log_configured_password_ignored();
+            events::log_configured_password_ignored();
         }
         let generated_password = root_password.generated.filter(|_| !is_member);
         let is_changed = root_password.replaced_stored_password;
@@ -188,14 +188,8 @@ impl Broker {
             shards,
             tier.as_ref(),
         );
-        budgets
-            .reduced_limit_messages
-            .iter()
-            .for_each(|change| EventLogger::default().log_limit_adjusted(change));
-        budgets
-            .shortage
-            .iter()
-            .for_each(|shortage| EventLogger::default().log_memory_insufficient(shortage));
+        budgets.reduced_limit_messages.iter().for_each(|change| events::log_limit_adjusted(change));
+        budgets.shortage.iter().for_each(events::log_memory_insufficient);
         let mut shared =
             SharedState::new(port.address, config.data, security, client_limits, budgets, shards);
         shared.acknowledge = config.acknowledge;
@@ -234,7 +228,7 @@ impl Broker {
             listener_stop_senders: Vec::new(),
         };
         if let Some(root) = broker.shared.users.table().get(ROOT_ID).filter(|_| is_changed) {
-            broker.shared.events.log_root_password_changed(&root.name, root.tokens.len());
+            events::log_root_password_changed(&root.name, root.tokens.len());
         }
         let sockets = port.listen(shards).map_err(listen_error(config.listen, "listen"))?;
         for (shard, socket) in sockets.into_iter().enumerate() {
@@ -244,11 +238,11 @@ impl Broker {
             metrics_server.set_started(broker.engine.client(), Arc::clone(&broker.shared));
         }
         match &broker.shared.tls {
-            Some(certificate) => certificate.log_loaded(&broker.shared.events),
+            Some(certificate) => certificate.log_loaded(),
             None if broker.listen().ip().to_canonical().is_loopback() => {}
-            None => broker.shared.events.log_traffic_unencrypted(broker.listen()),
+            None => events::log_traffic_unencrypted(broker.listen()),
         }
-        broker.shared.events.log_broker_listening(broker.listen(), shards);
+        events::log_broker_listening(broker.listen(), shards);
         Ok(broker)
     }
 
@@ -260,8 +254,8 @@ impl Broker {
     /// The files cannot be used. The previous certificate and key stay in use.
     pub fn reload_tls(&self) -> Result<(), String> {
         let Some(certificate) = &self.shared.tls else { return Ok(()) };
-        let events = &self.shared.events;
-        certificate.reload(events).inspect_err(|error| events.log_tls_reload_failed(error))
+
+        certificate.reload().inspect_err(|error| events::log_tls_reload_failed(error))
     }
 
     /// The address that clients connect to.
@@ -289,7 +283,7 @@ impl Broker {
         self.node.iter().for_each(|node| node.resign(grace.min(LEADERSHIP_TRANSFER_TIMEOUT)));
         self.shared.mark_stopping();
         let connections = || self.shared.clients.connection_count();
-        self.shared.events.log_draining_connections(connections());
+        events::log_draining_connections(connections());
         for stop in self.listener_stop_senders.drain(..) {
             // Sending fails only if the shard has stopped, and then it accepts no connections
             // anyway.
@@ -300,7 +294,7 @@ impl Broker {
             thread::sleep(CONNECTION_DRAIN_POLL_INTERVAL);
         }
         let left = connections();
-        self.shared.events.log_broker_stopped(left);
+        events::log_broker_stopped(left);
         left
     }
 

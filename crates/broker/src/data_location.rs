@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use corelog::internal::format::names;
 
-use crate::log::EventLogger;
+use crate::log::events;
 
 /// Limits on the search for an existing data directory inside a new one.
 const SEARCH_DEPTH_MAX: usize = 3;
@@ -23,17 +23,17 @@ pub(crate) fn is_new_data_dir(data: &Path) -> bool {
 pub(crate) fn warn_if_on_tmpfs_or_nested(data: &Path, is_new: bool) {
     let Ok(data) = data.canonicalize() else { return };
     if corelog::internal::file_system_name(&data) == "tmpfs" {
-        EventLogger::default().log_data_on_tmpfs(&data);
+        events::log_data_on_tmpfs(&data);
     }
     // Report the outermost data directory. An inner one may be a cluster node's Raft log, which is
     // itself stored as a data directory.
     if let Some(existing) = data.ancestors().skip(1).filter(|dir| is_data_directory(dir)).last() {
-        EventLogger::default().log_data_dir_inside_another(&data, existing);
+        events::log_data_dir_inside_another(&data, existing);
     } else if is_new
         && !corelog_cluster::is_member(&data)
         && let Some(existing) = find_nested_data_directory(&data)
     {
-        EventLogger::default().log_data_dir_contains_another(&data, &existing);
+        events::log_data_dir_contains_another(&data, &existing);
     }
 }
 

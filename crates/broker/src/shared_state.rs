@@ -14,7 +14,6 @@ use crate::clients::ClientRegistry;
 use crate::credentials::Authenticator;
 use crate::health::{ConsumerNames, Health};
 use crate::limits::{ClientsMay, OversizedBatchBudget, PlannedBudgets};
-use crate::log::EventLogger;
 use crate::net::migration::{MigrationQueue, MigrationQuotas};
 use crate::net::tls::Certificate;
 use crate::process_stats;
@@ -36,7 +35,7 @@ pub(crate) struct SharedState {
     pub(crate) max_poll_bytes: usize,
     pub(crate) oversized_batch_budget: OversizedBatchBudget,
     pub(crate) started_at: SystemTime,
-    pub(crate) events: EventLogger,
+
     /// The counters of each shard.
     pub(crate) counters: Box<[ShardCounters]>,
     /// The number of topics that `/metrics` lists. `None` if metrics are disabled; traffic is then
@@ -91,7 +90,7 @@ impl SharedState {
             max_poll_bytes: poll_bytes,
             oversized_batch_budget: oversized,
             started_at: SystemTime::now(),
-            events: EventLogger::default(),
+
             counters: (0..shards).map(|_| ShardCounters::default()).collect(),
             max_topics_in_metrics: None,
             migration_queues: (0..shards).map(|_| OnceLock::new()).collect(),

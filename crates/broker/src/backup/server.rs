@@ -14,6 +14,7 @@ use corelog::repair::Scrubber;
 use super::progress::{Measurement, Work};
 use super::socket::{self, ControlCommand};
 use super::{scrub, write_backup};
+use crate::log::events;
 use crate::losses::requests::execute;
 use crate::shared_state::SharedState;
 
@@ -52,9 +53,7 @@ impl ControlServer {
         shared: &Arc<SharedState>,
     ) -> Option<ControlServer> {
         let report = |error: &io::Error| {
-            shared
-                .events
-                .log_control_socket_unavailable(&shared.data_dir.join(socket::FILE_NAME), error);
+            events::log_control_socket_unavailable(&shared.data_dir.join(socket::FILE_NAME), error);
         };
         ControlServer::listen(client, scrubber, shared).inspect_err(report).ok()
     }
@@ -148,7 +147,7 @@ impl ControlContext {
     /// threads.
     fn serve(self: &Arc<Self>, peer: UnixStream) {
         let refuse = |peer: &UnixStream, error: io::Error| {
-            self.shared.events.log_control_request_refused(&error);
+            events::log_control_request_refused(&error);
             socket::send_backup_reply(
                 peer,
                 &Err(format!("the broker refused the request: {error}")),
@@ -187,15 +186,14 @@ impl ControlContext {
         let context = Arc::clone(self);
         let waiting = Arc::clone(&peer);
         let spawned = thread::Builder::new().name("broker-backup".to_owned()).spawn(move || {
-            let events = &context.shared.events;
             let began = Instant::now();
-            events.log_backup_started(&request.destination);
+            events::log_backup_started(&request.destination);
             let SharedState { cluster, data_dir: data, tier, .. } = &*context.shared;
             let outcome =
                 write_backup(&context.client, cluster.as_ref(), data, tier.as_ref(), &request);
             match &outcome {
-                Ok(report) => events.log_backup_completed(report, began.elapsed()),
-                Err(error) => events.log_backup_failed(&request.destination, error),
+                Ok(report) => events::log_backup_completed(report, began.elapsed()),
+                Err(error) => events::log_backup_failed(&request.destination, error),
             }
             socket::send_backup_reply(&waiting, &outcome);
         });

@@ -11,7 +11,7 @@ use super::{
     ignored_options, password, path, values,
 };
 use crate::PASSWORD_VARIABLE;
-use crate::log::EventLogger;
+use crate::log::events;
 
 /// Reads the command line, the environment, and the file that one of them names. `variable` looks up
 /// a variable of the environment.
@@ -112,7 +112,7 @@ impl OptionSource {
 impl Settings {
     /// Logs the event `option_ignored` for each of the [warnings](Settings::warnings).
     pub fn log_warnings(&self) {
-        self.warnings.iter().for_each(|why| EventLogger::default().log_option_ignored(why));
+        self.warnings.iter().for_each(|why| events::log_option_ignored(why));
     }
 
     /// The effective options and their sources, as a TOML file. The password is omitted.

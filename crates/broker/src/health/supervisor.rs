@@ -15,6 +15,7 @@ use corelog::internal::format::{ACCEPT_LOSS, JOURNAL_DIR};
 use corelog::stats::EngineStats;
 use corelog::{Client, PartitionId};
 
+use crate::log::events;
 use crate::shared_state::SharedState;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,9 +61,10 @@ impl SupervisorState {
             lost.map(|(id, _)| *id).collect(),
         );
         for id in self.logged_read_only_partitions.difference(&logged) {
-            shared
-                .events
-                .log_partition_read_only(*id, &shared.data_dir.join(JOURNAL_DIR).join(ACCEPT_LOSS));
+            events::log_partition_read_only(
+                *id,
+                &shared.data_dir.join(JOURNAL_DIR).join(ACCEPT_LOSS),
+            );
         }
     }
 
@@ -80,11 +82,7 @@ impl SupervisorState {
                 .entry((id.stream, id.topic, hold.consumer))
                 .or_insert_with(|| {
                     let name = shared.consumer_names.lookup(&client.catalog(), *id, hold.consumer);
-                    shared.events.log_consumer_blocks_retention(
-                        *id,
-                        hold.consumer,
-                        name.as_deref(),
-                    );
+                    events::log_consumer_blocks_retention(*id, hold.consumer, name.as_deref());
                     Instant::now()
                 });
         }

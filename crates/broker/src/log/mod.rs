@@ -8,7 +8,7 @@
 //! | `line` | formats one event as text or JSON |
 //! | `writer` | the thread that writes lines from a bounded queue |
 
-mod events;
+pub(crate) mod events;
 mod line;
 mod rate_limit;
 mod subscriber;
@@ -16,7 +16,6 @@ mod writer;
 
 use std::io;
 
-pub(crate) use events::EventLogger;
 pub(crate) use line::escape_as_json;
 
 use subscriber::subscriber;

@@ -13,6 +13,7 @@ use crate::boxed::boxed;
 use crate::limits::{
     BudgetPermit, CloseReason, ConnectionActivity, PollMemoryReservation, UNBUDGETED_BODY_BYTES_MAX,
 };
+use crate::log::events;
 use crate::net::migration::{MigratingConnection, MigrationQueue};
 use crate::net::socket::Socket;
 use crate::serve::forced_reconnect::{DisconnectReason, NotLeaderRefusalTimer};
@@ -259,7 +260,7 @@ async fn run_request_loop<'a>(
             // Send no response, because an invalid header may not even identify the client.
             Err(why) => {
                 counters.frames_with_invalid_header.add(1);
-                server.shared.events.log_invalid_frame_ignored(session.peer, &why);
+                events::log_invalid_frame_ignored(session.peer, &why);
             }
         }
     }
@@ -353,7 +354,7 @@ async fn handle_within_reply_budget(
         drop(permit);
         let waited = began.get_or_insert_with(Instant::now).elapsed();
         if waited >= server.shared.tier_poll_timeout {
-            server.shared.events.log_poll_timed_out(session.peer);
+            events::log_poll_timed_out(session.peer);
             return (Response::error_in_header(Status::CANNOT_READ), None);
         }
         server

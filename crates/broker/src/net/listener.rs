@@ -14,6 +14,7 @@ use rustix::io::Errno;
 use rustix::net::{SocketFlags, accept_with};
 
 use crate::limits::{CloseReason, ConnectionTracker, TrackedConnection};
+use crate::log::events;
 use crate::net::connection::{self, ConnectionError, ConnectionExit};
 use crate::net::migration::{MigratingConnection, MigrationQueue};
 use crate::net::poller::PollerRegistration;
@@ -45,8 +46,7 @@ pub(crate) fn spawn_accept_loop(server: &Rc<ShardServer>, socket: OwnedFd) -> io
                         task_server.shard.yield_now().await;
                     }
                     Err(error) => {
-                        // Out of descriptors, or the client is gone already.
-                        task_server.shared.events.log_accept_failed(&error);
+                        // Out of descriptors, or the client is gone events::log_accept_failed(&error);
                         task_server.shard.sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 }
@@ -119,7 +119,7 @@ pub(crate) fn spawn_group_member_expiry_task(server: &Rc<ShardServer>) {
             for client in
                 shared.clients.expire_silent_clients(now, |client| groups.disconnect(client) > 0)
             {
-                shared.events.log_group_member_timed_out(client);
+                events::log_group_member_timed_out(client);
             }
         }
     });
@@ -135,7 +135,7 @@ fn serve_accepted_connection(server: &Rc<ShardServer>, accepted: OwnedFd) {
         Ok(all) => all,
         Err(error) => {
             counters.record_connection_closed(Err(None));
-            return server.shared.events.log_accept_failed(&error);
+            return events::log_accept_failed(&error);
         }
     };
     match connection::admit_connection(server, peer, local) {
@@ -207,7 +207,7 @@ fn record_exit(
     exit: Result<ConnectionExit, ConnectionError>,
 ) {
     let counters = server.counters();
-    let events = &server.shared.events;
+
     match &exit {
         Ok(ConnectionExit::Migrated) => {}
         Ok(ConnectionExit::Closed) => counters.record_connection_closed(Ok(())),
@@ -222,9 +222,9 @@ fn record_exit(
     }
     match exit {
         Err(error @ ConnectionError::TooManyConnections(_)) => {
-            events.log_connection_refused(peer, &error)
+            events::log_connection_refused(peer, &error)
         }
-        Err(error) if !error.is_shutdown() => events.log_abnormal_disconnect(peer, &error),
+        Err(error) if !error.is_shutdown() => events::log_abnormal_disconnect(peer, &error),
         _ => {}
     }
 }

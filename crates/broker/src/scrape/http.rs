@@ -30,6 +30,7 @@ use super::metric_families::MetricFamilies;
 use super::recorder::EngineMetrics;
 use super::topics::TopicMetrics;
 use super::{broker, options_endpoint};
+use crate::log::events;
 use crate::shared_state::SharedState;
 use crate::sync::lock;
 
@@ -306,7 +307,7 @@ impl RunningBroker {
         let sizes = self.client.known_figures();
         let volumes = self.disks.measure();
         let stats = self.stats(deadline).await;
-        let stats = stats.inspect_err(|why| self.shared.events.log_scrape_failed(why)).ok();
+        let stats = stats.inspect_err(|why| events::log_scrape_failed(why)).ok();
         let sizes = timeout_at(deadline, sizes).await.ok().and_then(Result::ok);
         let volumes = timeout_at(deadline, volumes).await.ok().and_then(Result::ok);
         run_on_thread(move || {

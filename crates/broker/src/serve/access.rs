@@ -9,6 +9,7 @@ use corelog::streams::Catalog;
 
 use super::ShardServer;
 use super::permission_rules::{self, PermissionRule, TargetResource};
+use crate::log::events;
 use crate::session::Session;
 use crate::users::User;
 use crate::wire::command::{ConsumerOffsetPath, Reader, SendMessages, TopicPath};
@@ -64,7 +65,7 @@ pub(super) fn authorize<'a>(
 ) -> Result<AccessPermit<'a>, Response> {
     let deny = |on| {
         let name = session.login.as_ref().map_or("", |login| login.principal.name());
-        server.shared.events.log_permission_denied(session.peer, name, command.name(), on);
+        events::log_permission_denied(session.peer, name, command.name(), on);
         refusal_response(command, Status::UNAUTHORIZED)
     };
     let (user, rule) =

@@ -3,9 +3,11 @@
 use std::collections::HashMap;
 
 use super::{HandlerResult, ShardServer, partitions};
+use crate::log::events;
 use crate::wire::command::{self, CreateStream, CreateTopic, TopicPath, UpdateStream, UpdateTopic};
 use crate::wire::response::{self, Response, UsageTotals, put_u32};
 use crate::wire::status::{self, Failure, Status};
+use corelog::error::ChangeError;
 use corelog::internal::format::OptionsBlock;
 use corelog::internal::{LogSize, OptionError, OptionKeys, Scope, TopicInfo, TopicOptions};
 use corelog::streams::Catalog;
@@ -44,36 +46,24 @@ pub(super) async fn create_stream(server: &ShardServer, body: &[u8]) -> HandlerR
     let CreateStream { name, options } = CreateStream::decode(body)?;
     require_no_options(&options)?;
     let created =
-        server.catalog.create_stream(name).await.map_err(|e| server.change_error_to_failure(&e))?;
+        server.catalog.create_stream(name).await.map_err(|e| change_error_to_failure(&e))?;
     let mut payload = Vec::new();
     response::encode_stream(&mut payload, &created, 0, UsageTotals::default());
     Ok(Response::change_succeeded(&payload))
 }
 
-pub(super) async fn update_stream(
-    server: &ShardServer,
-    catalog: &Catalog,
-    body: &[u8],
-) -> HandlerResult {
+pub(super) async fn update_stream(catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let UpdateStream { stream, name, options } = UpdateStream::decode(body)?;
     require_no_options(&options)?;
-    response_for_change(server, catalog.rename_stream(stream, name).await)
+    response_for_change(catalog.rename_stream(stream, name).await)
 }
 
-pub(super) async fn delete_stream(
-    server: &ShardServer,
-    catalog: &Catalog,
-    body: &[u8],
-) -> HandlerResult {
-    response_for_change(server, catalog.delete_stream(command::decode_stream_id(body)?).await)
+pub(super) async fn delete_stream(catalog: &Catalog, body: &[u8]) -> HandlerResult {
+    response_for_change(catalog.delete_stream(command::decode_stream_id(body)?).await)
 }
 
-pub(super) async fn purge_stream(
-    server: &ShardServer,
-    catalog: &Catalog,
-    body: &[u8],
-) -> HandlerResult {
-    response_for_change(server, catalog.purge_stream(command::decode_stream_id(body)?).await)
+pub(super) async fn purge_stream(catalog: &Catalog, body: &[u8]) -> HandlerResult {
+    response_for_change(catalog.purge_stream(command::decode_stream_id(body)?).await)
 }
 
 pub(super) async fn create_topic(
@@ -86,9 +76,9 @@ pub(super) async fn create_topic(
         CreateTopic::decode(body)?;
     partitions::check_partition_count(partitions, 0)?;
     let options = TopicOptions::resolve(partitions, &options)
-        .map_err(|error| server.change_error_to_failure(&error.into()))?;
+        .map_err(|error| change_error_to_failure(&error.into()))?;
     let created = catalog.create_topic(stream, name, options).await;
-    let (stream, topic) = created.map_err(|e| server.change_error_to_failure(&e))?;
+    let (stream, topic) = created.map_err(|e| change_error_to_failure(&e))?;
     // Another client may have deleted the topic meanwhile.
     let created =
         server.catalog.topic(stream, topic).ok_or(Failure::InReplyBody(Status::TOPIC_NOT_FOUND))?;
@@ -97,11 +87,7 @@ pub(super) async fn create_topic(
     Ok(Response::change_succeeded(&payload))
 }
 
-pub(super) async fn update_topic(
-    server: &ShardServer,
-    catalog: &Catalog,
-    body: &[u8],
-) -> HandlerResult {
+pub(super) async fn update_topic(catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let UpdateTopic { topic: TopicPath { stream, topic }, name, options } =
         UpdateTopic::decode(body)?;
     // Report options that are invalid for any topic before looking up the topic, as Apache Iggy's
@@ -112,27 +98,19 @@ pub(super) async fn update_topic(
             OptionError::Unknown { .. } | OptionError::Fixed { .. } | OptionError::Value { .. }
         )
     {
-        return Err(server.change_error_to_failure(&error.into()));
+        return Err(change_error_to_failure(&error.into()));
     }
-    response_for_change(server, catalog.update_topic(stream, topic, name, &options).await)
+    response_for_change(catalog.update_topic(stream, topic, name, &options).await)
 }
 
-pub(super) async fn delete_topic(
-    server: &ShardServer,
-    catalog: &Catalog,
-    body: &[u8],
-) -> HandlerResult {
+pub(super) async fn delete_topic(catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let TopicPath { stream, topic } = TopicPath::decode(body)?;
-    response_for_change(server, catalog.delete_topic(stream, topic).await)
+    response_for_change(catalog.delete_topic(stream, topic).await)
 }
 
-pub(super) async fn purge_topic(
-    server: &ShardServer,
-    catalog: &Catalog,
-    body: &[u8],
-) -> HandlerResult {
+pub(super) async fn purge_topic(catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let TopicPath { stream, topic } = TopicPath::decode(body)?;
-    response_for_change(server, catalog.purge_topic(stream, topic).await)
+    response_for_change(catalog.purge_topic(stream, topic).await)
 }
 
 /// GET_STREAM. The response is empty if the stream does not exist.
@@ -243,12 +221,18 @@ pub(super) fn require_no_options(options: &OptionsBlock<'_>) -> Result<(), Failu
 }
 
 /// Converts the result of a change whose response has no payload.
-pub(super) fn response_for_change<T>(
-    server: &ShardServer,
-    result: Result<T, corelog::error::ChangeError>,
-) -> HandlerResult {
-    match result {
-        Ok(_) => Ok(Response::change_succeeded(&[])),
-        Err(error) => Err(server.change_error_to_failure(&error)),
+pub(super) fn response_for_change<T>(result: Result<T, ChangeError>) -> HandlerResult {
+    result.map(|_| Response::change_succeeded(&[])).map_err(|error| change_error_to_failure(&error))
+}
+
+/// Converts the error of a catalog change. The generic status 1 gives the client no detail, so
+/// its cause is logged.
+pub(super) fn change_error_to_failure(error: &ChangeError) -> Failure {
+    let failure = status::from_change_error(error);
+    if failure == Failure::InReplyBody(Status::ERROR) {
+        events::log_catalog_change_failed(error);
+    } else if matches!(error, ChangeError::Option(_) | ChangeError::Config(_)) {
+        // A status has no room for the option or its allowed events::log_topic_option_refused(error);
     }
+    failure
 }

@@ -1,7 +1,7 @@
 //! Consumer groups and their members.
 
 use super::access::AccessPermit;
-use super::catalog::response_for_change;
+use super::catalog::{change_error_to_failure, response_for_change};
 use super::{HandlerResult, ShardServer};
 use crate::session::Session;
 use crate::wire::command::{CreateGroup, GroupPath, TopicPath};
@@ -15,7 +15,7 @@ pub(super) async fn create(server: &ShardServer, catalog: &Catalog, body: &[u8])
     let hold =
         if server.has_format_eight() { InitialHold::Everywhere } else { InitialHold::Nowhere };
     let created = catalog.create_group_with_hold(path.stream, path.topic, name, hold).await;
-    let (stream, topic, group) = created.map_err(|error| server.change_error_to_failure(&error))?;
+    let (stream, topic, group) = created.map_err(|error| change_error_to_failure(&error))?;
     let gone = Failure::InReplyBody(Status::GROUP_NOT_FOUND);
     let info = server.catalog.group(stream, topic, group).ok_or(gone)?;
     let mut payload = Vec::new();
@@ -23,9 +23,9 @@ pub(super) async fn create(server: &ShardServer, catalog: &Catalog, body: &[u8])
     Ok(Response::change_succeeded(&payload))
 }
 
-pub(super) async fn delete(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
+pub(super) async fn delete(catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let GroupPath { topic, group } = GroupPath::decode(body)?;
-    response_for_change(server, catalog.delete_group(topic.stream, topic.topic, group).await)
+    response_for_change(catalog.delete_group(topic.stream, topic.topic, group).await)
 }
 
 /// GET_CONSUMER_GROUP. The response is empty if the group does not exist, and an error if the topic

@@ -7,6 +7,7 @@ use corelog::internal::ClientId;
 
 use super::ShardServer;
 use crate::deduplication::RecentWrites;
+use crate::log::events;
 use crate::root_user::ROOT_ID;
 use crate::scrape::LoginResult;
 use crate::session::{ActiveLogin, Session};
@@ -47,7 +48,7 @@ async fn try_login(
     let command::Login { protocol_version: version, sdk, sdk_version, secret } = login;
     if !protocol::is_supported(version) {
         let why = "unsupported protocol version; use a client of protocol 0.11";
-        server.shared.events.log_login_refused(session.peer, why);
+        events::log_login_refused(session.peer, why);
         let max = protocol::VERSION;
         let min = protocol::VERSION_MIN;
         return Response::EvictClient(ClientEvictionReason::UnsupportedVersion { max, min });
@@ -62,7 +63,7 @@ async fn try_login(
     let (user, token) = match authenticated {
         Ok(both) => both,
         Err((why, response)) => {
-            server.shared.events.log_login_refused(session.peer, why);
+            events::log_login_refused(session.peer, why);
             return response;
         }
     };
@@ -82,7 +83,7 @@ async fn try_login(
             let number = session.registration.log_in(client, user.id);
             session.login = Some(ActiveLogin::new(client, number, principal, recent_writes));
             session.topic_options_known_to_client = protocol::option_keys_for_sdk(sdk, sdk_version);
-            server.shared.events.log_login_succeeded(session.peer, &user.name, sdk, sdk_version);
+            events::log_login_succeeded(session.peer, &user.name, sdk, sdk_version);
             number
         }
     };

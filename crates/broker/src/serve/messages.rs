@@ -14,6 +14,7 @@ use super::auto_commit::UnconfirmedCommit;
 use super::cluster::{self, ConsumerOffsetReplicationGuard};
 use super::{HandlerResult, ShardServer, offsets};
 use crate::boxed::boxed;
+use crate::log::events;
 use crate::scrape::{TopicKey, Traffic};
 use crate::session::Session;
 use crate::shared_state::SharedState;
@@ -61,7 +62,7 @@ pub(super) async fn send(
     let partition = routed.ok_or(TARGET_NOT_FOUND)?;
     permit.check_covers_topic(server, partition.stream, partition.topic)?;
     if let Some(why) = refusal {
-        server.shared.events.log_append_refused(partition, &why);
+        events::log_append_refused(partition, &why);
         return Err(Failure::InReplyHeader(Status::NOT_ACCEPTED));
     }
     let batch = body.slice(batch);
@@ -93,7 +94,7 @@ pub(super) async fn send(
                 );
                 Arc::make_mut(holder).name = name.map(Arc::from);
             }
-            server.shared.events.log_append_refused(partition, &error);
+            events::log_append_refused(partition, &error);
             server.shared.health.record_append_failure(partition, &error);
             Err(Failure::InReplyHeader(status::from_append_error(&error)))
         }
@@ -387,7 +388,7 @@ async fn empty_poll_response(server: &ShardServer, partition: PartitionId) -> Ha
 fn poll_failure(server: &ShardServer, partition: PartitionId, error: &PollError) -> HandlerResult {
     // Do not log a poll that is waiting for the object store, because the connection retries it.
     if !(server.shared.is_tiered && matches!(error, PollError::Busy)) {
-        server.shared.events.log_poll_failed(partition, error);
+        events::log_poll_failed(partition, error);
     }
     Err(Failure::InReplyHeader(status::from_poll_error(error)))
 }

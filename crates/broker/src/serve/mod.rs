@@ -50,7 +50,7 @@ use crate::wire::operation::{Command, Operation, Query, is_replicated_operation_
 use crate::wire::response::Response;
 use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::ConsumerKey;
-use corelog::error::ChangeError;
+
 use corelog::internal::format::checksum::xxh3;
 use corelog::internal::format::{Identifier, Partitioning};
 use corelog::internal::{Groups, Resolved, Router, TopicInfo};
@@ -230,6 +230,7 @@ async fn handle_query(
         Ok(permit) => permit,
         Err(refusal) => return refusal,
     };
+    let keys = session.topic_options_known_to_client;
     let result = match query {
         Query::PollMessages | Query::PollMessagesOnPrimary => {
             return messages::poll(server, session, permit, body)
@@ -238,16 +239,10 @@ async fn handle_query(
         }
         Query::GetConsumerOffset => offsets::get(server, body).await,
         Query::FlushUnsavedBuffer => boxed(messages::flush(server, body)).await,
-        Query::GetStream => {
-            boxed(catalog::get_stream(server, session.topic_options_known_to_client, body)).await
-        }
+        Query::GetStream => boxed(catalog::get_stream(server, keys, body)).await,
         Query::GetStreams => boxed(catalog::get_streams(server)).await,
-        Query::GetTopic => {
-            boxed(catalog::get_topic(server, session.topic_options_known_to_client, body)).await
-        }
-        Query::GetTopics => {
-            boxed(catalog::get_topics(server, session.topic_options_known_to_client, body)).await
-        }
+        Query::GetTopic => boxed(catalog::get_topic(server, keys, body)).await,
+        Query::GetTopics => boxed(catalog::get_topics(server, keys, body)).await,
         Query::GetConsumerGroup => groups::get(server, body),
         Query::GetConsumerGroups => groups::get_all(server, body),
         Query::SyncConsumerGroup => groups::get_partition_assignment(server, session, body),
@@ -326,29 +321,22 @@ async fn handle_metadata_change(
             Ok(permit) => permit,
             Err(refusal) => return refusal,
         };
+    let keys = session.topic_options_known_to_client;
     let guarded_catalog = &*permit.catalog_guarded_by_permit(server);
     let result = match change.operation {
         Operation::CreateStream => catalog::create_stream(server, body).await,
-        Operation::UpdateStream => catalog::update_stream(server, guarded_catalog, body).await,
-        Operation::DeleteStream => catalog::delete_stream(server, guarded_catalog, body).await,
-        Operation::PurgeStream => catalog::purge_stream(server, guarded_catalog, body).await,
-        Operation::CreateTopic => {
-            catalog::create_topic(
-                server,
-                guarded_catalog,
-                session.topic_options_known_to_client,
-                body,
-            )
-            .await
-        }
-        Operation::UpdateTopic => catalog::update_topic(server, guarded_catalog, body).await,
-        Operation::DeleteTopic => catalog::delete_topic(server, guarded_catalog, body).await,
-        Operation::PurgeTopic => catalog::purge_topic(server, guarded_catalog, body).await,
-        Operation::CreatePartitions => partitions::create(server, guarded_catalog, body).await,
-        Operation::DeletePartitions => partitions::delete(server, guarded_catalog, body).await,
+        Operation::UpdateStream => catalog::update_stream(guarded_catalog, body).await,
+        Operation::DeleteStream => catalog::delete_stream(guarded_catalog, body).await,
+        Operation::PurgeStream => catalog::purge_stream(guarded_catalog, body).await,
+        Operation::CreateTopic => catalog::create_topic(server, guarded_catalog, keys, body).await,
+        Operation::UpdateTopic => catalog::update_topic(guarded_catalog, body).await,
+        Operation::DeleteTopic => catalog::delete_topic(guarded_catalog, body).await,
+        Operation::PurgeTopic => catalog::purge_topic(guarded_catalog, body).await,
+        Operation::CreatePartitions => partitions::create(guarded_catalog, body).await,
+        Operation::DeletePartitions => partitions::delete(guarded_catalog, body).await,
         Operation::DeleteSegments => partitions::delete_segments(server, permit, body).await,
         Operation::CreateConsumerGroup => groups::create(server, guarded_catalog, body).await,
-        Operation::DeleteConsumerGroup => groups::delete(server, guarded_catalog, body).await,
+        Operation::DeleteConsumerGroup => groups::delete(guarded_catalog, body).await,
         operation if operation.is_user_change() => {
             users::handle_user_change(server, session, operation, body).await
         }
@@ -406,19 +394,6 @@ impl ShardServer {
             }
         }
         key
-    }
-
-    /// Converts the error of a catalog change. The generic status 1 gives the client no detail, so
-    /// its cause is logged.
-    fn change_error_to_failure(&self, error: &ChangeError) -> Failure {
-        let failure = status::from_change_error(error);
-        if failure == Failure::InReplyBody(Status::ERROR) {
-            self.shared.events.log_catalog_change_failed(error);
-        } else if matches!(error, ChangeError::Option(_) | ChangeError::Config(_)) {
-            // A status has no room for the option or its allowed values.
-            self.shared.events.log_topic_option_refused(error);
-        }
-        failure
     }
 
     /// Looks up the topic at `path`.

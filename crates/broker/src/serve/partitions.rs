@@ -5,22 +5,23 @@ use corelog::streams::Catalog;
 use super::access::AccessPermit;
 use super::catalog::response_for_change;
 use super::{HandlerResult, ShardServer, cluster};
+use crate::log::events;
 use crate::wire::command::{CreateOrDeletePartitions, DeleteSegments};
 use crate::wire::response::Response;
 use crate::wire::status::{self, Failure, Status};
 
-pub(super) async fn create(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
+pub(super) async fn create(catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let CreateOrDeletePartitions { topic, partition_count: count } =
         CreateOrDeletePartitions::decode(body)?;
     check_partition_count(count, 1)?;
-    response_for_change(server, catalog.add_partitions(topic.stream, topic.topic, count).await)
+    response_for_change(catalog.add_partitions(topic.stream, topic.topic, count).await)
 }
 
-pub(super) async fn delete(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
+pub(super) async fn delete(catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let CreateOrDeletePartitions { topic, partition_count: count } =
         CreateOrDeletePartitions::decode(body)?;
     check_partition_count(count, 1)?;
-    response_for_change(server, catalog.remove_partitions(topic.stream, topic.topic, count).await)
+    response_for_change(catalog.remove_partitions(topic.stream, topic.topic, count).await)
 }
 
 /// Refuses a partition count below `min` or above the limit per request. As in Apache Iggy's
@@ -47,7 +48,7 @@ pub(super) async fn delete_segments(
     // Ignore an error here, because the deletion below reports it.
     for hold in client.log(id).holders(count).await.unwrap_or_default() {
         let name = server.shared.consumer_names.lookup(&client.catalog(), id, hold.consumer);
-        server.shared.events.log_consumer_blocks_deletion(id, hold, name.as_deref());
+        events::log_consumer_blocks_deletion(id, hold, name.as_deref());
     }
     if let Some(cluster) = &server.shared.cluster {
         let incarnation = cluster::authorized_partition_incarnation(server, permit, topic, id)?;

@@ -7,6 +7,7 @@ use corelog::internal::format::Identifier;
 use super::catalog::require_no_options;
 use super::{HandlerResult, ShardServer};
 use crate::credentials::ThrottleReason;
+use crate::log::events;
 use crate::root_user::{PASSWORD_LEN_RANGE, ROOT_ID};
 use crate::session::Session;
 use crate::users::{
@@ -106,7 +107,7 @@ async fn change_password(server: &ShardServer, session: &Session, body: &[u8]) -
     let authenticator = &server.shared.authenticator;
     let from = session.peer.ip();
     if !authenticator.verify(from, Some(&user.password), current).await? {
-        server.shared.events.log_login_refused(session.peer, "wrong current password");
+        events::log_login_refused(session.peer, "wrong current password");
         return Err(status::from_user_change_error(&UserChangeError::WrongPassword));
     }
     let edit = UserEdit::Password {
@@ -139,7 +140,7 @@ async fn create_token(server: &ShardServer, session: &Session, body: &[u8]) -> H
     let CreateToken { name, lifetime_us } = CreateToken::decode(body)?;
     let end = |us| now_us().checked_add(us).ok_or(Failure::InReplyBody(Status::TOKEN_EXPIRY));
     let token = Token::generate(name, lifetime_us.map(end).transpose()?);
-    let (token, secret) = token.map_err(|error| change_error_to_failure(server, &error.into()))?;
+    let (token, secret) = token.map_err(|error| change_error_to_failure(&error.into()))?;
     let change = UserChange::Edit(session_user(session)?.id, UserEdit::AddToken(token));
     commit_change(server, session, "token created", change).await?;
     Ok(Response::change_succeeded(&response::encode_token_secret(&secret)))
@@ -192,7 +193,7 @@ fn bind_grants_to_resources(
     if let grants @ 1.. =
         permissions.as_mut()?.bind_grants_to_resources(resource_creation_time_lookup(server))
     {
-        server.shared.events.log_grants_on_missing_resources(user, grants);
+        events::log_grants_on_missing_resources(user, grants);
     }
     permissions
 }
@@ -212,7 +213,7 @@ async fn hash_password(server: &ShardServer, password: &[u8]) -> Result<String, 
         .authenticator
         .hash(password)
         .await?
-        .map_err(|error| change_error_to_failure(server, &error.into()))
+        .map_err(|error| change_error_to_failure(&error.into()))
 }
 
 async fn commit_change(
@@ -223,8 +224,8 @@ async fn commit_change(
 ) -> Result<Arc<User>, Failure> {
     let by = &session.login.as_ref().ok_or(Failure::InReplyHeader(Status::UNAUTHORIZED))?.principal;
     let user = server.shared.users.apply_change(by.clone(), change).await;
-    let user = user.map_err(|why| change_error_to_failure(server, &why))?;
-    server.shared.events.log_user_changed(session.peer, by.name(), &user.name, what);
+    let user = user.map_err(|why| change_error_to_failure(&why))?;
+    events::log_user_changed(session.peer, by.name(), &user.name, what);
     Ok(user)
 }
 
@@ -233,9 +234,9 @@ fn empty_response(committed: Result<Arc<User>, Failure>) -> HandlerResult {
 }
 
 /// Converts the error of a user change, and logs it if the operator has to act on it.
-fn change_error_to_failure(server: &ShardServer, why: &UserChangeError) -> Failure {
+fn change_error_to_failure(why: &UserChangeError) -> Failure {
     if matches!(why, UserChangeError::Io(_) | UserChangeError::TableFull) {
-        server.shared.events.log_user_change_failed(why);
+        events::log_user_change_failed(why);
     }
     status::from_user_change_error(why)
 }

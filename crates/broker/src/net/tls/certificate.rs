@@ -16,7 +16,7 @@ use rustls::server::{NoServerSessionStorage, ParsedCertificate};
 use rustls::{CertificateError, CipherSuite, Error, RootCertStore, ServerConfig};
 
 use super::validity::Validity;
-use crate::log::EventLogger;
+use crate::log::events;
 
 /// The hashes of the certificate file and the key file. `None` for a file that cannot be read.
 pub(super) type CertificateAndKeyFileHashes = [Option<u64>; 2];
@@ -61,7 +61,7 @@ impl Certificate {
     }
 
     /// Reads the files again. After an error the previous certificate stays in use.
-    pub(crate) fn reload(&self, events: &EventLogger) -> Result<(), String> {
+    pub(crate) fn reload(&self) -> Result<(), String> {
         let loaded = load(&self.chain_path, &self.key_path)?;
         // Reject an expired chain only while the current chain is still valid. Otherwise accept it,
         // as startup would.
@@ -69,7 +69,7 @@ impl Certificate {
             self.check_expiry(loaded.validity)?;
         }
         self.current.store(Arc::new(loaded));
-        self.log_loaded(events);
+        self.log_loaded();
         Ok(())
     }
 
@@ -110,10 +110,10 @@ impl Certificate {
     }
 
     /// Logs the certificate that is served.
-    pub(crate) fn log_loaded(&self, events: &EventLogger) {
-        events.log_tls_loaded(&self.chain_path);
+    pub(crate) fn log_loaded(&self) {
+        events::log_tls_loaded(&self.chain_path);
         if self.current.load().is_ca_certificate {
-            events.log_server_certificate_is_ca(&self.chain_path);
+            events::log_server_certificate_is_ca(&self.chain_path);
         }
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::certificate::{Certificate, CertificateAndKeyFileHashes};
 use super::validity::Validity;
-use crate::log::EventLogger;
+use crate::log::events;
 
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
@@ -22,7 +22,6 @@ pub(crate) struct CertificateWatcher {
 
 #[derive(Default)]
 struct WatcherState {
-    events: EventLogger,
     /// The hashes of the certificate file and the key file at the previous check, if they differed
     /// from those of the loaded files.
     file_hashes_awaiting_reload: Option<CertificateAndKeyFileHashes>,
@@ -56,10 +55,10 @@ impl WatcherState {
         if changed != self.file_hashes_awaiting_reload {
             (self.file_hashes_awaiting_reload, self.has_logged_reload_failure) = (changed, false);
         } else if changed.is_some()
-            && let Err(error) = certificate.reload(&self.events)
+            && let Err(error) = certificate.reload()
             && !std::mem::replace(&mut self.has_logged_reload_failure, true)
         {
-            self.events.log_tls_reload_failed(&error);
+            events::log_tls_reload_failed(&error);
         }
     }
 
@@ -75,10 +74,8 @@ impl WatcherState {
         }
         self.last_expiry_warning = Some((subject, Instant::now()));
         match is_expired {
-            true => self.events.log_tls_expired(certificate.chain_path(), &validity.expiry_date()),
-            false => {
-                self.events.log_tls_expiring(certificate.chain_path(), &validity.expiry_date())
-            }
+            true => events::log_tls_expired(certificate.chain_path(), &validity.expiry_date()),
+            false => events::log_tls_expiring(certificate.chain_path(), &validity.expiry_date()),
         }
     }
 }
