@@ -4,7 +4,7 @@
 
 use std::cell::Cell;
 
-use super::signal::Signal;
+use tokio::sync::SetOnce;
 
 /// What a connection is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,8 +56,7 @@ pub(crate) struct ConnectionActivity {
     transferred_bytes: Cell<u64>,
     is_unauthenticated: Cell<bool>,
     is_waiting_for_broker: Cell<bool>,
-    close_reason: Cell<Option<CloseReason>>,
-    close_signal: Signal,
+    close_reason: SetOnce<CloseReason>,
 }
 
 /// The state of a new connection: idle and unauthenticated.
@@ -69,8 +68,7 @@ impl Default for ConnectionActivity {
             transferred_bytes: Cell::default(),
             is_unauthenticated: Cell::new(true),
             is_waiting_for_broker: Cell::new(false),
-            close_reason: Cell::default(),
-            close_signal: Signal::default(),
+            close_reason: SetOnce::new(),
         }
     }
 }
@@ -131,15 +129,12 @@ impl ConnectionActivity {
 
     /// Waits until the connection must close, and returns the reason.
     pub(crate) async fn close_requested(&self) -> CloseReason {
-        self.close_signal.wait().await;
-        self.close_reason.get().expect("the reason is set before the signal")
+        *self.close_reason.wait().await
     }
 
     pub(super) fn request_close(&self, why: CloseReason) {
-        if self.close_reason.get().is_none() {
-            self.close_reason.set(Some(why));
-        }
-        self.close_signal.set();
+        // The first reason stays.
+        let _ = self.close_reason.set(why);
     }
 
     pub(super) fn snapshot(&self) -> ActivitySnapshot {

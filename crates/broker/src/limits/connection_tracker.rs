@@ -5,9 +5,11 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::SetOnce;
+
+use super::ClientsMay;
 use super::connection_activity::{CloseReason, ConnectionActivity, ConnectionPhase};
 use super::timeouts::{ConnectionTimers, MemoryPressure};
-use super::{ClientsMay, Signal};
 
 /// The longest interval between two timeout checks.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(500);
@@ -17,7 +19,7 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(500);
 pub(crate) struct ConnectionTracker {
     connections_by_id: RefCell<HashMap<u64, (Rc<ConnectionActivity>, ConnectionTimers)>>,
     next_connection_id: Cell<u64>,
-    stop_signal: Signal,
+    stop_signal: SetOnce<()>,
 }
 
 /// A connection's entry in the tracker. Dropping this removes the entry.
@@ -43,19 +45,9 @@ impl ConnectionTracker {
         self.connections_by_id.borrow().len()
     }
 
-    /// Closes the connections that have timed out. The two flags say whether a request is waiting
-    /// for frame memory or for reply memory.
-    pub(crate) fn enforce_timeouts(
-        &self,
-        limits: &ClientsMay,
-        frames_exhausted: bool,
-        replies_exhausted: bool,
-    ) {
+    /// Closes the connections that have timed out.
+    pub(crate) fn enforce_timeouts(&self, limits: &ClientsMay, pressure: MemoryPressure) {
         let now = Instant::now();
-        let pressure = MemoryPressure {
-            frame_memory_exhausted: frames_exhausted,
-            reply_memory_exhausted: replies_exhausted,
-        };
         for (activity, timers) in self.connections_by_id.borrow_mut().values_mut() {
             if let Some(why) = timers.check_timeouts(activity.snapshot(), now, limits, pressure) {
                 activity.request_close(why);
@@ -66,7 +58,7 @@ impl ConnectionTracker {
     /// Begins shutdown. Idle connections close at once, and the others after their current
     /// response.
     pub(crate) fn begin_shutdown(&self) {
-        self.stop_signal.set();
+        let _ = self.stop_signal.set(());
         for (activity, _) in self.connections_by_id.borrow().values() {
             if matches!(
                 activity.snapshot().phase,
@@ -77,9 +69,8 @@ impl ConnectionTracker {
         }
     }
 
-    /// The signal that [`ConnectionTracker::begin_shutdown`] sets. Only the accept task may wait
-    /// for it.
-    pub(crate) fn stop_signal(&self) -> &Signal {
+    /// The signal that [`ConnectionTracker::begin_shutdown`] sets.
+    pub(crate) fn stop_signal(&self) -> &SetOnce<()> {
         &self.stop_signal
     }
 
@@ -123,7 +114,7 @@ mod tests {
             Some(CloseReason::Stopping)
         );
         assert_eq!(block_on(poll_once(busy.activity().close_requested())), None);
-        assert!(tracker.stop_signal().is_set());
+        assert!(tracker.stop_signal().initialized());
         drop(idle);
         assert_eq!(tracker.count(), 1);
     }
@@ -135,7 +126,7 @@ mod tests {
         one.activity().set_unauthenticated(false);
         let limits = ClientsMay { idle_timeout: Duration::ZERO, ..ClientsMay::default() };
         let check = || {
-            tracker.enforce_timeouts(&limits, false, false);
+            tracker.enforce_timeouts(&limits, MemoryPressure::default());
             block_on(poll_once(one.activity().close_requested()))
         };
         assert_eq!(until("the end", check, Option::is_some), Some(CloseReason::IdleTimeout));

@@ -11,7 +11,6 @@
 //! | `connection_activity` | a connection's phase and progress, and the signal that closes it |
 //! | `timeouts` | decides whether a connection has timed out; no I/O |
 //! | `connection_tracker` | the connections of a shard, which are checked periodically |
-//! | `signal` | a one-shot signal that one task waits for |
 
 mod budget;
 mod buffers;
@@ -21,7 +20,6 @@ mod frame_memory;
 mod heap_trimmer;
 mod memory_plan;
 mod oversized_batches;
-mod signal;
 mod timeouts;
 
 use std::time::Duration;
@@ -35,7 +33,7 @@ pub(crate) use frame_memory::FrameMemory;
 pub(crate) use heap_trimmer::HeapTrimmer;
 pub(crate) use memory_plan::{MemoryPlan, MemoryShortage, PlannedBudgets};
 pub(crate) use oversized_batches::{OversizedBatchBudget, PollMemoryReservation};
-pub(crate) use signal::Signal;
+pub(crate) use timeouts::MemoryPressure;
 
 use crate::config::{size, time};
 use crate::wire::frame::{FRAME_BYTES_MAX, HEADER_LEN};

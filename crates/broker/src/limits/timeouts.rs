@@ -27,9 +27,9 @@ pub(super) struct ConnectionTimers {
 
 /// Whether requests are waiting for frame memory or for reply memory.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct MemoryPressure {
-    pub(super) frame_memory_exhausted: bool,
-    pub(super) reply_memory_exhausted: bool,
+pub(crate) struct MemoryPressure {
+    pub(crate) frame_memory_exhausted: bool,
+    pub(crate) reply_memory_exhausted: bool,
 }
 
 impl ConnectionTimers {

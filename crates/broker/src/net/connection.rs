@@ -178,7 +178,7 @@ async fn run_request_loop<'a>(
             server.shard.yield_now().await;
             until_yield = 0..REQUESTS_PER_YIELD;
         }
-        if server.connections.stop_signal().is_set() {
+        if server.connections.stop_signal().initialized() {
             activity.start_closing();
             socket.close_gracefully().await?;
             return Err(ConnectionError::ClosedByBroker(CloseReason::Stopping));

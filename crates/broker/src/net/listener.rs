@@ -13,7 +13,7 @@ use futures_lite::future::or;
 use rustix::io::Errno;
 use rustix::net::{SocketFlags, accept_with};
 
-use crate::limits::{CloseReason, ConnectionTracker, TrackedConnection};
+use crate::limits::{CloseReason, ConnectionTracker, MemoryPressure, TrackedConnection};
 use crate::log::events;
 use crate::net::connection::{self, ConnectionError, ConnectionExit};
 use crate::net::migration::{MigratingConnection, MigrationQueue};
@@ -86,11 +86,11 @@ pub(crate) fn spawn_timeout_task(server: &Rc<ShardServer>) {
         loop {
             shard.sleep(interval).await;
             let is_oversized_exhausted = shared.oversized_batch_budget.is_exhausted();
-            connections.enforce_timeouts(
-                &shared.client_limits,
-                is_oversized_exhausted || frame_memory.is_exhausted(),
-                is_oversized_exhausted || reply_memory.is_exhausted(),
-            );
+            let pressure = MemoryPressure {
+                frame_memory_exhausted: is_oversized_exhausted || frame_memory.is_exhausted(),
+                reply_memory_exhausted: is_oversized_exhausted || reply_memory.is_exhausted(),
+            };
+            connections.enforce_timeouts(&shared.client_limits, pressure);
             frame_memory.free_idle();
         }
     });
