@@ -183,10 +183,10 @@ fn set_process_metrics_and_render_fractional(
     families: &MetricFamilies,
     shared: &SharedState,
 ) -> String {
-    let usage = process_stats::usage(shared.started_at);
-    families.set(RESIDENT, &[], usage.resident_bytes);
-    families.set(OPEN_FDS, &[], usage.open_files);
-    families.set(MAX_FDS, &[], usage.open_files_max);
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+    families.set(RESIDENT, &[], process_stats::resident_bytes() as u64);
+    families.set(OPEN_FDS, &[], process_stats::open_files());
+    families.set(MAX_FDS, &[], limit.current.unwrap_or(u64::MAX));
     format!(
         "# HELP process_cpu_seconds_total Total user and system CPU time in seconds.\n\
          # TYPE process_cpu_seconds_total counter\n\
@@ -194,6 +194,7 @@ fn set_process_metrics_and_render_fractional(
          # HELP process_start_time_seconds Process start time in seconds since the Unix epoch.\n\
          # TYPE process_start_time_seconds gauge\n\
          process_start_time_seconds {}\n",
-        usage.cpu_seconds, usage.start_time_unix_seconds
+        process_stats::cpu_seconds(),
+        process_stats::since_epoch(shared.started_at).as_secs_f64()
     )
 }

@@ -58,6 +58,7 @@ fn requests_are_counted_in_valid_exposition_format() {
     }
     let samples = http.metrics();
     assert!(samples.sum("process_resident_memory_bytes") > 1e6);
+    assert!(samples.sum("process_max_fds") >= samples.sum("process_open_fds").max(1.0));
     assert_buckets_are_cumulative(&samples);
     // Counters keep increasing, and a scrape does not reset them.
     send(&mut client, &partition_selector(0), &["c"]);
