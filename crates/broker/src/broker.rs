@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use corelog::error::OpenError;
 use corelog::internal::{CloseError, raise_soft_limits};
@@ -17,18 +17,19 @@ use crate::backup;
 use crate::cluster::{self, UnstartedNode};
 use crate::credentials::{self, Authenticator, Hasher};
 use crate::data_location;
-use crate::health::Supervisor;
-use crate::limits::{HeapTrimmer, MemoryPlan};
+use crate::health::start_supervisor;
+use crate::limits::{MemoryPlan, start_heap_trimmer};
 use crate::log::events;
 use crate::net::listener;
 use crate::net::poller::SocketPoller;
 use crate::net::port::BoundPort;
-use crate::net::tls::CertificateWatcher;
+use crate::net::tls::watch_certificate;
+use crate::periodic_thread::PeriodicThread;
 use crate::private_dir;
 use crate::root_user::{ROOT_ID, RootPassword};
 use crate::scrape::MetricsServer;
 use crate::serve::ShardServer;
-use crate::shared_state::{SecurityState, SharedState};
+use crate::shared_state::SharedState;
 use crate::users::{self, UserStore};
 use crate::{Config, Error, tier};
 use corelog::repair::{ScrubOptions, Scrubber};
@@ -46,9 +47,9 @@ const QUEUED_LOGINS_MAX: usize = 1 << 16;
 /// A running broker. Dropping it stops it without draining connections or reporting errors.
 #[must_use = "dropping the broker stops it"]
 pub struct Broker {
-    supervisor: Supervisor,
-    _tls_watcher: Option<CertificateWatcher>,
-    _heap_trimmer: Option<HeapTrimmer>,
+    supervisor: PeriodicThread,
+    _tls_watcher: Option<PeriodicThread>,
+    _heap_trimmer: Option<PeriodicThread>,
     scrubber: Arc<Scrubber>,
     /// Declared before the engine, so that it is dropped first.
     control_server: Option<backup::ControlServer>,
@@ -93,7 +94,7 @@ impl Broker {
         let plan = MemoryPlan::new(&config, &resources, tier.as_ref());
         resources.memory_bytes = plan.engine_bytes;
         let trimmer =
-            config.owns_process.then(|| HeapTrimmer::start(plan.heap_trim_threshold_bytes));
+            config.owns_process.then(|| start_heap_trimmer(plan.heap_trim_threshold_bytes));
         let trimmer = trimmer.transpose().map_err(thread_error)?;
         if tier.is_some() {
             resources.open_files -= tier::RESERVED_DESCRIPTORS.min(resources.open_files / 4);
@@ -178,8 +179,7 @@ impl Broker {
             client_limits.failed_logins as u32,
             client_limits.connections.min(QUEUED_LOGINS_MAX),
         );
-        let security =
-            SecurityState { authenticator: authenticator.map_err(thread_error)?, users, tls };
+        let authenticator = authenticator.map_err(thread_error)?;
         let shards = engine.shards();
         let budgets = plan.compute_budgets(
             &config,
@@ -190,20 +190,36 @@ impl Broker {
         );
         budgets.reduced_limit_messages.iter().for_each(|change| events::log_limit_adjusted(change));
         budgets.shortage.iter().for_each(events::log_memory_insufficient);
-        let mut shared =
-            SharedState::new(port.address, config.data, security, client_limits, budgets, shards);
-        shared.acknowledge = config.acknowledge;
-        shared.is_tiered = config.tier.location.is_some();
-        shared.max_topics_in_metrics = metrics_server.as_ref().map(|_| config.metrics_topics);
-        shared.tier = tier;
-        shared.tier_poll_timeout = config.tier.poll_timeout;
-        shared.advertised_address = config.cluster.client_address;
-        shared.cluster = node.as_ref().map(Node::cluster);
-        let shared = Arc::new(shared);
+        let shared = Arc::new(SharedState {
+            listen_address: port.address,
+            advertised_address: config.cluster.client_address,
+            data_dir: config.data,
+            authenticator,
+            users,
+            tls,
+            clients: Arc::default(),
+            client_limits,
+            max_poll_bytes: budgets.max_poll_bytes,
+            oversized_batch_budget: budgets.oversized_batch_budget,
+            started_at: SystemTime::now(),
+            counters: (0..shards).map(|_| Default::default()).collect(),
+            max_topics_in_metrics: metrics_server.as_ref().map(|_| config.metrics_topics),
+            migration_queues: (0..shards).map(|_| Default::default()).collect(),
+            migration_quotas: Arc::default(),
+            health: Default::default(),
+            consumer_names: Default::default(),
+            acknowledge: config.acknowledge,
+            is_tiered: tier.is_some(),
+            tier_poll_timeout: config.tier.poll_timeout,
+            tier,
+            cluster: node.as_ref().map(Node::cluster),
+            last_failover_disconnect_at: Default::default(),
+            is_stopping: false.into(),
+        });
         let supervisor =
-            Supervisor::start(engine.client(), Arc::clone(&shared)).map_err(thread_error)?;
+            start_supervisor(engine.client(), Arc::clone(&shared)).map_err(thread_error)?;
         let watcher =
-            shared.tls.clone().map(CertificateWatcher::start).transpose().map_err(thread_error)?;
+            shared.tls.clone().map(watch_certificate).transpose().map_err(thread_error)?;
         let mut scrub = ScrubOptions::default();
         scrub.every = config.scrub_every;
         if let Some(limit) = config.scrub_bytes_per_second {
@@ -304,16 +320,8 @@ impl Broker {
     /// See [`CloseError`].
     pub fn stop(self) -> Result<(), CloseError> {
         self.scrubber.stop();
-        let Broker {
-            engine,
-            metrics_server,
-            supervisor,
-            control_server,
-            node,
-            user_store_guard: users_writer,
-            ..
-        } = self;
-        drop((metrics_server, supervisor, node, users_writer));
+        let Broker { engine, control_server, .. } = self;
+        drop((self.metrics_server, self.supervisor, self.node, self.user_store_guard));
         match control_server {
             Some(control_server) => {
                 control_server.stop_and_close_engine(|| engine.close_blocking())

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
+use crate::sync::lock;
 use crate::wire::response::ClientInfo;
 use corelog::internal::{ClientId, GroupId, Member};
 
@@ -174,7 +175,7 @@ impl ClientRegistry {
     /// Locks the table. The lock is held only for a few look-ups or an in-memory group operation,
     /// never across an await. It must not be taken while holding a group's lock.
     fn lock(&self) -> MutexGuard<'_, ConnectionTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.table)
     }
 }
 

@@ -37,6 +37,7 @@ mod limits;
 mod log;
 mod losses;
 mod net;
+mod periodic_thread;
 mod private_dir;
 mod private_file;
 mod process_stats;

@@ -13,7 +13,7 @@ use corelog_cluster::Cluster;
 use crate::clients::ClientRegistry;
 use crate::credentials::Authenticator;
 use crate::health::{ConsumerNames, Health};
-use crate::limits::{ClientsMay, OversizedBatchBudget, PlannedBudgets};
+use crate::limits::{ClientsMay, OversizedBatchBudget};
 use crate::net::migration::{MigrationQueue, MigrationQuotas};
 use crate::net::tls::Certificate;
 use crate::process_stats;
@@ -58,55 +58,10 @@ pub(crate) struct SharedState {
     pub(crate) cluster: Option<Cluster>,
     /// When a connection was last closed to move its client to another node.
     pub(crate) last_failover_disconnect_at: Mutex<Option<Instant>>,
-    is_stopping: AtomicBool,
-}
-
-/// The broker's authentication, authorisation and TLS state.
-pub(crate) struct SecurityState {
-    pub(crate) authenticator: Authenticator,
-    pub(crate) users: UserStore,
-    pub(crate) tls: Option<Arc<Certificate>>,
+    pub(crate) is_stopping: AtomicBool,
 }
 
 impl SharedState {
-    /// The state of a broker that starts now with `shards` shards.
-    pub(crate) fn new(
-        listen: SocketAddr,
-        data: PathBuf,
-        SecurityState { authenticator, users, tls }: SecurityState,
-        client_limits: ClientsMay,
-        PlannedBudgets { max_poll_bytes: poll_bytes, oversized_batch_budget: oversized, .. }: PlannedBudgets,
-        shards: usize,
-    ) -> SharedState {
-        SharedState {
-            listen_address: listen,
-            advertised_address: None,
-            data_dir: data,
-            authenticator,
-            users,
-            tls,
-            clients: Arc::default(),
-            client_limits,
-            max_poll_bytes: poll_bytes,
-            oversized_batch_budget: oversized,
-            started_at: SystemTime::now(),
-
-            counters: (0..shards).map(|_| ShardCounters::default()).collect(),
-            max_topics_in_metrics: None,
-            migration_queues: (0..shards).map(|_| OnceLock::new()).collect(),
-            migration_quotas: Arc::default(),
-            health: Health::default(),
-            consumer_names: ConsumerNames::default(),
-            acknowledge: Ack::Durable,
-            is_tiered: false,
-            tier_poll_timeout: Duration::ZERO,
-            tier: None,
-            cluster: None,
-            last_failover_disconnect_at: Mutex::default(),
-            is_stopping: AtomicBool::new(false),
-        }
-    }
-
     /// Whether this broker serves clients. In a cluster, only the leader does.
     pub(crate) fn is_standalone_or_serving_leader(&self) -> bool {
         self.cluster.as_ref().is_none_or(Cluster::serves)

@@ -115,24 +115,6 @@ impl Drop for ControlServer {
 }
 
 impl ControlContext {
-    /// Runs `reply` on a new thread, and sends its result to `peer`. `reply` returns `None` if the
-    /// broker is stopping.
-    fn spawn_command_thread(
-        self: &Arc<Self>,
-        peer: &UnixStream,
-        reply: impl FnOnce(&ControlContext) -> Option<String> + Send + 'static,
-    ) -> io::Result<()> {
-        if Arc::strong_count(self) > CONCURRENT_COMMANDS_MAX {
-            return Err(io::Error::other(
-                "too many commands are waiting; retry when they have finished",
-            ));
-        }
-        let context = Arc::clone(self);
-        let peer = peer.try_clone()?;
-        let wait = move || reply(&context).map(|reply| socket::send(&peer, &reply));
-        thread::Builder::new().name("broker-command".to_owned()).spawn(wait).map(drop)
-    }
-
     fn measure(&self, work: Work) -> Measurement {
         let ControlContext { client, scrubber, shared, .. } = self;
         match work {
@@ -146,59 +128,47 @@ impl ControlContext {
     /// refused at once. The engine runs one backup at a time, which bounds the number of backup
     /// threads.
     fn serve(self: &Arc<Self>, peer: UnixStream) {
-        let refuse = |peer: &UnixStream, error: io::Error| {
+        if let Err(error) = self.start_command(&peer) {
             events::log_control_request_refused(&error);
-            socket::send_backup_reply(
-                peer,
-                &Err(format!("the broker refused the request: {error}")),
-            );
-        };
-        let request = match socket::read_request(&peer) {
-            Ok(ControlCommand::Backup(request)) => request,
-            Ok(ControlCommand::Scrub) => {
-                let reply =
-                    |context: &ControlContext| context.scrubber.scrub_now().map(scrub::encode);
-                return self
-                    .spawn_command_thread(&peer, reply)
-                    .unwrap_or_else(|error| refuse(&peer, error));
-            }
-            Ok(ControlCommand::Losses(request)) => {
-                let reply = move |context: &ControlContext| {
-                    let SharedState { cluster, data_dir: data, .. } = &*context.shared;
-                    let reply = execute(&context.client, cluster.as_ref(), data, &request);
-                    Some(serde_json::to_string(&reply).ok()? + "\n")
-                };
-                return self
-                    .spawn_command_thread(&peer, reply)
-                    .unwrap_or_else(|error| refuse(&peer, error));
-            }
-            Ok(ControlCommand::Progress(work)) => {
-                let reply = move |context: &ControlContext| {
-                    Some(serde_json::to_string(&context.measure(work)).ok()? + "\n")
-                };
-                return self
-                    .spawn_command_thread(&peer, reply)
-                    .unwrap_or_else(|error| refuse(&peer, error));
-            }
-            Err(error) => return refuse(&peer, error),
-        };
-        let peer = Arc::new(peer);
-        let context = Arc::clone(self);
-        let waiting = Arc::clone(&peer);
-        let spawned = thread::Builder::new().name("broker-backup".to_owned()).spawn(move || {
-            let began = Instant::now();
-            events::log_backup_started(&request.destination);
-            let SharedState { cluster, data_dir: data, tier, .. } = &*context.shared;
-            let outcome =
-                write_backup(&context.client, cluster.as_ref(), data, tier.as_ref(), &request);
-            match &outcome {
-                Ok(report) => events::log_backup_completed(report, began.elapsed()),
-                Err(error) => events::log_backup_failed(&request.destination, error),
-            }
-            socket::send_backup_reply(&waiting, &outcome);
-        });
-        if let Err(error) = spawned {
-            refuse(&peer, error);
+            socket::send(&peer, &format!("error the broker refused the request: {error}\n"));
         }
+    }
+
+    fn start_command(self: &Arc<Self>, peer: &UnixStream) -> io::Result<()> {
+        let command = socket::read_request(peer)?;
+        let is_backup = matches!(command, ControlCommand::Backup(_));
+        if !is_backup && Arc::strong_count(self) > CONCURRENT_COMMANDS_MAX {
+            let why = "too many commands are waiting; retry when they have finished";
+            return Err(io::Error::other(why));
+        }
+        let context = Arc::clone(self);
+        let peer = peer.try_clone()?;
+        let run = move || context.execute(command).map(|reply| socket::send(&peer, &reply));
+        thread::Builder::new().name("broker-command".to_owned()).spawn(run).map(drop)
+    }
+
+    /// Runs `command` and returns the reply, or `None` if the broker is stopping.
+    fn execute(&self, command: ControlCommand) -> Option<String> {
+        let SharedState { cluster, data_dir: data, tier, .. } = &*self.shared;
+        let cluster = cluster.as_ref();
+        Some(match command {
+            ControlCommand::Scrub => scrub::encode(self.scrubber.scrub_now()?),
+            ControlCommand::Losses(request) => {
+                serde_json::to_string(&execute(&self.client, cluster, data, &request)).ok()? + "\n"
+            }
+            ControlCommand::Progress(work) => {
+                serde_json::to_string(&self.measure(work)).ok()? + "\n"
+            }
+            ControlCommand::Backup(request) => {
+                let began = Instant::now();
+                events::log_backup_started(&request.destination);
+                let outcome = write_backup(&self.client, cluster, data, tier.as_ref(), &request);
+                match &outcome {
+                    Ok(report) => events::log_backup_completed(report, began.elapsed()),
+                    Err(error) => events::log_backup_failed(&request.destination, error),
+                }
+                socket::encode_backup_reply(&outcome)
+            }
+        })
     }
 }

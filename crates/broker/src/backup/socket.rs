@@ -247,10 +247,8 @@ fn parse_backup_request(request: &[u8]) -> Option<BackupRequest> {
     destination.is_absolute().then_some(BackupRequest { destination, options })
 }
 
-/// Sends the outcome of a backup. A peer that has disconnected misses it, but the outcome is also
-/// logged.
-pub(super) fn send_backup_reply(peer: &UnixStream, outcome: &Result<BackupReport, String>) {
-    let reply = match outcome {
+pub(super) fn encode_backup_reply(outcome: &Result<BackupReport, String>) -> String {
+    match outcome {
         Ok(done) => {
             let numbers = [
                 done.linked_bytes,
@@ -264,10 +262,10 @@ pub(super) fn send_backup_reply(peer: &UnixStream, outcome: &Result<BackupReport
             format!("ok {}{}\n", done.partitions, numbers.map(|it| format!(" {it}")).concat())
         }
         Err(text) => format!("error {text}\n"),
-    };
-    send(peer, &reply);
+    }
 }
 
+/// A peer that has disconnected misses the reply, but the outcome of a backup is also logged.
 pub(super) fn send(mut peer: &UnixStream, reply: &str) {
     let _ =
         peer.set_write_timeout(Some(IO_TIMEOUT)).and_then(|()| peer.write_all(reply.as_bytes()));

@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::path::Path;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use corelog::PartitionId;
 use corelog::error::storage::AppendError;
@@ -15,6 +15,8 @@ use corelog::internal::format::parse_file_name;
 use corelog::stats::EngineStats;
 use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
+
+use crate::sync::lock;
 
 #[derive(Default)]
 pub(super) struct AppendFailures {
@@ -61,7 +63,7 @@ impl AppendFailures {
         &self,
         change: impl FnOnce(&mut HashMap<PartitionId, AppendError>) -> T,
     ) -> T {
-        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut errors = lock(&self.errors);
         let result = change(&mut errors);
         self.has_errors.store(!errors.is_empty(), Ordering::Relaxed);
         result

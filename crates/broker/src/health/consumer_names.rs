@@ -1,11 +1,13 @@
 //! The names of consumers and groups, for warnings.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use corelog::PartitionId;
 use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::streams::Catalog;
+
+use crate::sync::lock;
 
 /// The consumer names seen since the broker started. The engine stores only their hashes.
 #[derive(Default)]
@@ -15,7 +17,7 @@ impl ConsumerNames {
     pub(crate) const NAMES_MAX: usize = 16_384;
 
     pub(crate) fn remember(&self, key: ConsumerKey, name: &str) {
-        let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = lock(&self.0);
         if names.len() < Self::NAMES_MAX {
             names.entry(key).or_insert_with(|| name.to_owned());
         }
@@ -28,9 +30,7 @@ impl ConsumerNames {
         key: ConsumerKey,
     ) -> Option<String> {
         match key.kind {
-            ConsumerKind::Consumer => {
-                self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&key).cloned()
-            }
+            ConsumerKind::Consumer => lock(&self.0).get(&key).cloned(),
             ConsumerKind::ConsumerGroup => {
                 Some(catalog.group(id.stream, id.topic, key.id)?.name.to_string())
             }

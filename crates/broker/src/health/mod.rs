@@ -5,8 +5,8 @@ mod consumer_names;
 mod supervisor;
 
 use std::path::Path;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use corelog::PartitionId;
@@ -17,8 +17,9 @@ use corelog::stats::EngineStats;
 
 use append_failures::AppendFailures;
 pub(crate) use consumer_names::ConsumerNames;
-pub(crate) use supervisor::Supervisor;
+pub(crate) use supervisor::start_supervisor;
 
+use crate::sync::lock;
 use crate::wire::frame::FRAME_BYTES_MAX;
 
 /// After an append fails with a storage error, the broker is unready for at least this long.
@@ -52,7 +53,7 @@ impl Health {
             && !matches!(error, storage::AppendError::Closed)
         {
             self.append_failures.record(partition, error);
-            let mut last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last = lock(&self.last_failure);
             *last = Some((Instant::now(), error.clone()));
         }
     }
@@ -86,7 +87,7 @@ impl Health {
             is_full
                 .then(|| format!("the disk holding {} is full: {free} bytes free", dir.display()))
         }));
-        let last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let last = lock(&self.last_failure).clone();
         let recent = last.filter(|(at, _)| at.elapsed() < UNREADY_AFTER_FAILURE);
         let failure =
             recent.map(|(_, error)| error).or_else(|| self.append_failures.find_unresolved(stats));

@@ -5,8 +5,6 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog::consumers::ConsumerKey;
@@ -16,16 +14,12 @@ use corelog::stats::EngineStats;
 use corelog::{Client, PartitionId};
 
 use crate::log::events;
+use crate::periodic_thread::PeriodicThread;
 use crate::shared_state::SharedState;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A consumer that keeps blocking a topic's retention is logged again after this long.
 const RETENTION_WARNING_INTERVAL: Duration = Duration::from_secs(600);
-
-/// The handle of the supervisor thread, which runs until this is dropped.
-pub(crate) struct Supervisor {
-    _stop: mpsc::Sender<()>,
-}
 
 #[derive(Default)]
 struct SupervisorState {
@@ -34,22 +28,20 @@ struct SupervisorState {
     logged_read_only_partitions: HashSet<PartitionId>,
 }
 
-impl Supervisor {
-    pub(crate) fn start(client: Client, shared: Arc<SharedState>) -> io::Result<Supervisor> {
-        let (stop, stopped) = mpsc::channel();
-        thread::Builder::new().name("broker-health".to_owned()).spawn(move || {
-            let mut state = SupervisorState::default();
-            while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                if let Ok(stats) = client.stats().wait() {
-                    state.log_lost_journals(&shared, &stats);
-                    state.log_consumers_blocking_retention(&client, &shared, &stats);
-                    shared.health.clear_resolved_failures(&stats);
-                    shared.health.completed_supervisor_passes.fetch_add(1, Ordering::Relaxed);
-                }
-            }
-        })?;
-        Ok(Supervisor { _stop: stop })
-    }
+pub(crate) fn start_supervisor(
+    client: Client,
+    shared: Arc<SharedState>,
+) -> io::Result<PeriodicThread> {
+    let mut state = SupervisorState::default();
+    PeriodicThread::start("broker-health", CHECK_INTERVAL, move || {
+        if let Ok(stats) = client.stats().wait() {
+            state.log_lost_journals(&shared, &stats);
+            state.log_consumers_blocking_retention(&client, &shared, &stats);
+            shared.health.clear_resolved_failures(&stats);
+            shared.health.completed_supervisor_passes.fetch_add(1, Ordering::Relaxed);
+        }
+        CHECK_INTERVAL
+    })
 }
 
 impl SupervisorState {

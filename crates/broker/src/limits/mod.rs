@@ -30,8 +30,8 @@ pub(crate) use budget::{BudgetPermit, BudgetStats, MemoryBudget};
 pub(crate) use connection_activity::{CloseReason, ConnectionActivity};
 pub(crate) use connection_tracker::{ConnectionTracker, TrackedConnection};
 pub(crate) use frame_memory::FrameMemory;
-pub(crate) use heap_trimmer::HeapTrimmer;
-pub(crate) use memory_plan::{MemoryPlan, MemoryShortage, PlannedBudgets};
+pub(crate) use heap_trimmer::start_heap_trimmer;
+pub(crate) use memory_plan::{MemoryPlan, MemoryShortage};
 pub(crate) use oversized_batches::{OversizedBatchBudget, PollMemoryReservation};
 pub(crate) use timeouts::MemoryPressure;
 

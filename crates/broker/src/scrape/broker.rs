@@ -7,7 +7,7 @@ use corelog::stats::EngineStats;
 use corelog::streams::Catalog;
 
 use super::counters::{CLOSE_REASONS, ShardCounters, SingleWriterCounter};
-use super::metric_families::{MetricDescriptor, MetricFamilies, MetricKind};
+use super::metric_families::{MetricDescriptor, MetricFamilies};
 use crate::limits::BudgetStats;
 use crate::process_stats;
 use crate::shared_state::SharedState;
@@ -15,83 +15,54 @@ use crate::wire::operation::{Operation, Query};
 use crate::wire::status::Status;
 
 const CONNECTIONS_ACCEPTED: MetricDescriptor =
-    ("corelog_broker_connections_accepted_total", MetricKind::Counter, "Connections accepted.");
+    ("corelog_broker_connections_accepted_total", "Connections accepted.");
 const CONNECTIONS_REFUSED: MetricDescriptor = (
     "corelog_broker_connections_refused_total",
-    MetricKind::Counter,
     "Connections refused because the connection limit was reached.",
 );
 const CONNECTIONS_MIGRATED: MetricDescriptor = (
     "corelog_broker_connections_moved_total",
-    MetricKind::Counter,
     "Connections migrated to this shard because it owns the partition they use.",
 );
-const CONNECTIONS_CLOSED: MetricDescriptor = (
-    "corelog_broker_connections_ended_total",
-    MetricKind::Counter,
-    "Connections closed, by reason.",
-);
+const CONNECTIONS_CLOSED: MetricDescriptor =
+    ("corelog_broker_connections_ended_total", "Connections closed, by reason.");
 const RECEIVED_BYTES: MetricDescriptor =
-    ("corelog_broker_received_bytes_total", MetricKind::Counter, "Frame bytes received.");
-const SENT_BYTES: MetricDescriptor =
-    ("corelog_broker_sent_bytes_total", MetricKind::Counter, "Frame bytes sent.");
+    ("corelog_broker_received_bytes_total", "Frame bytes received.");
+const SENT_BYTES: MetricDescriptor = ("corelog_broker_sent_bytes_total", "Frame bytes sent.");
 const REQUESTS: MetricDescriptor =
-    ("corelog_broker_requests_total", MetricKind::Counter, "Requests handled, by command.");
-const IGNORED_FRAMES: MetricDescriptor = (
-    "corelog_broker_frames_passed_over_total",
-    MetricKind::Counter,
-    "Frames ignored because their header is invalid.",
-);
-const ERRORS: MetricDescriptor = (
-    "corelog_broker_errors_total",
-    MetricKind::Counter,
-    "Error responses, by protocol error code.",
-);
+    ("corelog_broker_requests_total", "Requests handled, by command.");
+const IGNORED_FRAMES: MetricDescriptor =
+    ("corelog_broker_frames_passed_over_total", "Frames ignored because their header is invalid.");
+const ERRORS: MetricDescriptor =
+    ("corelog_broker_errors_total", "Error responses, by protocol error code.");
 const SESSION_EVICTIONS: MetricDescriptor =
-    ("corelog_broker_evictions_total", MetricKind::Counter, "Eviction responses sent to clients.");
-const LOGINS: MetricDescriptor =
-    ("corelog_broker_logins_total", MetricKind::Counter, "Login attempts, by result.");
-const MEMORY: MetricDescriptor = (
-    "corelog_broker_memory_bytes",
-    MetricKind::Gauge,
-    "Bytes of the frame and reply memory budgets in use.",
-);
-const MEMORY_WAITS: MetricDescriptor = (
-    "corelog_broker_memory_waits_total",
-    MetricKind::Counter,
-    "Times a frame or reply waited for its memory budget.",
-);
-const CONNECTIONS: MetricDescriptor =
-    ("corelog_broker_connections", MetricKind::Gauge, "Open connections.");
-const STOPPING: MetricDescriptor = (
-    "corelog_broker_stopping",
-    MetricKind::Gauge,
-    "1 while the broker is shutting down, otherwise 0.",
-);
+    ("corelog_broker_evictions_total", "Eviction responses sent to clients.");
+const LOGINS: MetricDescriptor = ("corelog_broker_logins_total", "Login attempts, by result.");
+const MEMORY: MetricDescriptor =
+    ("corelog_broker_memory_bytes", "Bytes of the frame and reply memory budgets in use.");
+const MEMORY_WAITS: MetricDescriptor =
+    ("corelog_broker_memory_waits_total", "Times a frame or reply waited for its memory budget.");
+const CONNECTIONS: MetricDescriptor = ("corelog_broker_connections", "Open connections.");
+const STOPPING: MetricDescriptor =
+    ("corelog_broker_stopping", "1 while the broker is shutting down, otherwise 0.");
 const ENGINE_UP: MetricDescriptor = (
     "corelog_broker_engine_up",
-    MetricKind::Gauge,
     "1 if every shard responded to this scrape; with 0, the engine's series are missing.",
 );
 const HEALTH_CHECKS: MetricDescriptor = (
     "corelog_broker_health_checks_total",
-    MetricKind::Counter,
     "Completed rounds of the periodic check of the partitions.",
 );
 const TLS_EXPIRY: MetricDescriptor = (
     "corelog_broker_tls_certificate_expiry_timestamp_seconds",
-    MetricKind::Gauge,
     "When the served TLS certificate or its issuer expires, in seconds since the Unix epoch.",
 );
 const BUILD: MetricDescriptor =
-    ("corelog_build_info", MetricKind::Gauge, "Always 1; the label holds the broker version.");
+    ("corelog_build_info", "Always 1; the label holds the broker version.");
 
-const RESIDENT: MetricDescriptor =
-    ("process_resident_memory_bytes", MetricKind::Gauge, "Resident memory in bytes.");
-const OPEN_FDS: MetricDescriptor =
-    ("process_open_fds", MetricKind::Gauge, "Open file descriptors.");
-const MAX_FDS: MetricDescriptor =
-    ("process_max_fds", MetricKind::Gauge, "Limit on open file descriptors.");
+const RESIDENT: MetricDescriptor = ("process_resident_memory_bytes", "Resident memory in bytes.");
+const OPEN_FDS: MetricDescriptor = ("process_open_fds", "Open file descriptors.");
+const MAX_FDS: MetricDescriptor = ("process_max_fds", "Limit on open file descriptors.");
 
 /// Renders the broker's and the process's metrics. Every scrape starts with an empty set, so the
 /// series of deleted consumers and partitions disappear.

@@ -2,59 +2,35 @@
 
 use corelog_cluster::{Cluster, Role};
 
-use super::metric_families::{MetricDescriptor, MetricFamilies, MetricKind};
+use super::metric_families::{MetricDescriptor, MetricFamilies};
 
-const LEADER: MetricDescriptor = (
-    "corelog_broker_cluster_leader",
-    MetricKind::Gauge,
-    "1 while this node leads and serves, otherwise 0.",
-);
+const LEADER: MetricDescriptor =
+    ("corelog_broker_cluster_leader", "1 while this node leads and serves, otherwise 0.");
 const ROLE: MetricDescriptor =
-    ("corelog_broker_cluster_role", MetricKind::Gauge, "1 for this node's role, otherwise 0.");
-const TERM: MetricDescriptor =
-    ("corelog_broker_cluster_term", MetricKind::Gauge, "The current Raft term.");
+    ("corelog_broker_cluster_role", "1 for this node's role, otherwise 0.");
+const TERM: MetricDescriptor = ("corelog_broker_cluster_term", "The current Raft term.");
 const APPLIED: MetricDescriptor =
-    ("corelog_broker_cluster_applied_index", MetricKind::Gauge, "Index of the last applied entry.");
-const LAG: MetricDescriptor = (
-    "corelog_broker_cluster_lag_entries",
-    MetricKind::Gauge,
-    "Committed entries that this node has yet to apply.",
-);
+    ("corelog_broker_cluster_applied_index", "Index of the last applied entry.");
+const LAG: MetricDescriptor =
+    ("corelog_broker_cluster_lag_entries", "Committed entries that this node has yet to apply.");
 const LAG_BYTES: MetricDescriptor = (
     "corelog_broker_cluster_lag_bytes",
-    MetricKind::Gauge,
     "Bytes that the leader has applied and this node has not.",
 );
 const MISSING: MetricDescriptor = (
     "corelog_broker_cluster_missing_messages",
-    MetricKind::Gauge,
     "Messages that this node has yet to check or to copy from its peers.",
 );
-const FEATURE_LEVEL: MetricDescriptor = (
-    "corelog_broker_cluster_level",
-    MetricKind::Gauge,
-    "The cluster's level, or 0 if it is unknown.",
-);
-const SNAPSHOTS: MetricDescriptor = (
-    "corelog_broker_cluster_snapshots_total",
-    MetricKind::Counter,
-    "Snapshots that this node has installed.",
-);
-const PAUSES: MetricDescriptor = (
-    "corelog_broker_cluster_pauses_total",
-    MetricKind::Counter,
-    "Times this node has paused after an error.",
-);
-const PEER_LAG: MetricDescriptor = (
-    "corelog_broker_cluster_peer_lag_entries",
-    MetricKind::Gauge,
-    "On the leader, entries that a node lacks.",
-);
-const PEER_UP: MetricDescriptor = (
-    "corelog_broker_cluster_peer_up",
-    MetricKind::Gauge,
-    "On the leader, 1 if a node answers, otherwise 0.",
-);
+const FEATURE_LEVEL: MetricDescriptor =
+    ("corelog_broker_cluster_level", "The cluster's level, or 0 if it is unknown.");
+const SNAPSHOTS: MetricDescriptor =
+    ("corelog_broker_cluster_snapshots_total", "Snapshots that this node has installed.");
+const PAUSES: MetricDescriptor =
+    ("corelog_broker_cluster_pauses_total", "Times this node has paused after an error.");
+const PEER_LAG: MetricDescriptor =
+    ("corelog_broker_cluster_peer_lag_entries", "On the leader, entries that a node lacks.");
+const PEER_UP: MetricDescriptor =
+    ("corelog_broker_cluster_peer_up", "On the leader, 1 if a node answers, otherwise 0.");
 
 pub(super) fn set_cluster_metrics(families: &MetricFamilies, cluster: &Cluster) {
     let status = cluster.status();

@@ -9,26 +9,20 @@ use corelog::internal::ShardStats;
 use corelog::stats::EngineStats;
 use corelog::streams::Catalog;
 
-use super::metric_families::{MetricDescriptor, MetricFamilies, MetricKind};
+use super::metric_families::{MetricDescriptor, MetricFamilies};
 
 const LAG: MetricDescriptor = (
     "corelog_broker_consumer_lag_messages",
-    MetricKind::Gauge,
     "Retained messages of a partition that a consumer or group has not read.",
 );
 const GROUP_LAG: MetricDescriptor = (
     "corelog_broker_group_lag_messages",
-    MetricKind::Gauge,
     "Retained messages of a topic that a group has not read.",
 );
-const GROUP_INFO: MetricDescriptor = (
-    "corelog_broker_group_info",
-    MetricKind::Gauge,
-    "Always 1; the labels map a group's ids to names.",
-);
+const GROUP_INFO: MetricDescriptor =
+    ("corelog_broker_group_info", "Always 1; the labels map a group's ids to names.");
 const RETENTION_HELD_BYTES: MetricDescriptor = (
     "corelog_broker_retention_held_bytes",
-    MetricKind::Gauge,
     "Bytes that retention would delete if consumers had read them.",
 );
 

@@ -7,19 +7,15 @@ use std::thread;
 use corelog::internal::format::names;
 use corelog::internal::volumes::{Volume, Volumes};
 
-use super::metric_families::{MetricDescriptor, MetricFamilies, MetricKind};
+use super::metric_families::{MetricDescriptor, MetricFamilies};
 use crate::sync::lock;
 
 const FREE_BYTES: MetricDescriptor = (
     "corelog_broker_disk_free_bytes",
-    MetricKind::Gauge,
     "Bytes that are available without privileges on the file system that holds the path.",
 );
-const TOTAL_BYTES: MetricDescriptor = (
-    "corelog_broker_disk_total_bytes",
-    MetricKind::Gauge,
-    "Size in bytes of the file system that holds the path.",
-);
+const TOTAL_BYTES: MetricDescriptor =
+    ("corelog_broker_disk_total_bytes", "Size in bytes of the file system that holds the path.");
 
 /// The limit on the threads that a hung file system can block.
 const MEASUREMENTS_IN_FLIGHT_MAX: usize = 8;

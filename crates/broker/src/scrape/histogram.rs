@@ -4,13 +4,15 @@
 //! requests since the previous scrape at once, so that would cost time and memory per request.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use metrics::{Histogram, HistogramFn, Key};
 use metrics_exporter_prometheus::LabelSet;
 use metrics_exporter_prometheus::formatting::{
     write_help_line, write_metric_line, write_type_line,
 };
+
+use crate::sync::lock;
 
 /// Upper bounds of the buckets, in seconds.
 const BUCKET_BOUNDS_SECONDS: [f64; 19] = [
@@ -38,7 +40,7 @@ impl HistogramFn for HistogramSeries {
     }
 
     fn record_many(&self, seconds: f64, count: usize) {
-        let (counts, sum) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (counts, sum) = &mut *lock(&self.0);
         counts[BUCKET_BOUNDS_SECONDS.partition_point(|bound| *bound < seconds)] += count as u64;
         *sum += seconds * count as f64;
     }
@@ -65,7 +67,7 @@ impl Histograms {
             write_help_line(out, name, None, None, &family.help);
             write_type_line(out, name, None, None, "histogram");
             for (labels, series) in &family.series {
-                let (counts, sum) = *series.0.lock().unwrap_or_else(PoisonError::into_inner);
+                let (counts, sum) = *lock(&series.0);
                 if counts.iter().all(|count| *count == 0) {
                     continue;
                 }

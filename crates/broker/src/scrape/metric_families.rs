@@ -5,14 +5,8 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
 static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
 
-#[derive(Debug, Clone, Copy)]
-pub(super) enum MetricKind {
-    Counter,
-    Gauge,
-}
-
-/// A metric's name, type and help text.
-pub(super) type MetricDescriptor = (&'static str, MetricKind, &'static str);
+/// A metric's name and help text. It is a counter if its name ends in `_total`, and otherwise a gauge.
+pub(super) type MetricDescriptor = (&'static str, &'static str);
 
 /// A set of metric families.
 pub(super) struct MetricFamilies {
@@ -33,18 +27,15 @@ impl MetricFamilies {
         labels: &[(&'static str, &str)],
         value: u64,
     ) {
-        let (name, kind, help) = metric;
+        let (name, help) = metric;
         let labels = labels.iter().map(|&(key, value)| Label::new(key, escape_label_value(value)));
         let key = Key::from_parts(name, labels.collect::<Vec<_>>());
-        match kind {
-            MetricKind::Counter => {
-                self.recorder.describe_counter(name.into(), None, help.into());
-                self.recorder.register_counter(&key, &METADATA).absolute(value);
-            }
-            MetricKind::Gauge => {
-                self.recorder.describe_gauge(name.into(), None, help.into());
-                self.recorder.register_gauge(&key, &METADATA).set(value as f64);
-            }
+        if name.ends_with("_total") {
+            self.recorder.describe_counter(name.into(), None, help.into());
+            self.recorder.register_counter(&key, &METADATA).absolute(value);
+        } else {
+            self.recorder.describe_gauge(name.into(), None, help.into());
+            self.recorder.register_gauge(&key, &METADATA).set(value as f64);
         }
     }
 
@@ -79,10 +70,10 @@ mod tests {
     #[test]
     fn a_family_is_written_once_with_all_its_series() {
         let families = MetricFamilies::default();
-        let metric = ("b_total", MetricKind::Counter, "Of \"b\".\nMore \\");
+        let metric = ("b_total", "Of \"b\".\nMore \\");
         families.set(metric, &[("shard", "0"), ("why", "a\"b\\c\nd")], u64::MAX);
         families.set(metric, &[("shard", "1")], 2);
-        families.set(("a", MetricKind::Gauge, "Of a."), &[], 5);
+        families.set(("a", "Of a."), &[], 5);
         let head = "# HELP b_total Of \"b\".\\nMore \\\\\n# TYPE b_total counter\n";
         let first = "b_total{shard=\"0\",why=\"a\\\"b\\\\c\\nd\"} 18446744073709551615\n";
         let second = "b_total{shard=\"1\"} 2\n";

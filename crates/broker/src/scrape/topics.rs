@@ -13,53 +13,42 @@ use corelog::PartitionId;
 use corelog::internal::LogSize;
 use corelog::streams::Catalog;
 
-use super::metric_families::{MetricDescriptor, MetricFamilies, MetricKind};
+use super::metric_families::{MetricDescriptor, MetricFamilies};
 use super::traffic::{TopicKey, Traffic};
 use crate::shared_state::SharedState;
 
-const INFO: MetricDescriptor = (
-    "corelog_broker_topic_info",
-    MetricKind::Gauge,
-    "Always 1; the labels map a topic's ids to names.",
-);
+const INFO: MetricDescriptor =
+    ("corelog_broker_topic_info", "Always 1; the labels map a topic's ids to names.");
 const LOG_BYTES: MetricDescriptor = (
     "corelog_broker_topic_log_bytes",
-    MetricKind::Gauge,
     "Bytes of a topic's retained batches, whether in segments, the journal or the object store.",
 );
 const DISK_BYTES: MetricDescriptor = (
     "corelog_broker_topic_disk_bytes",
-    MetricKind::Gauge,
     "Bytes of a topic's local segment files, including preallocated space.",
 );
 const UNMEASURED: MetricDescriptor = (
     "corelog_broker_topic_unmeasured_partitions",
-    MetricKind::Gauge,
     "Partitions that a topic's sizes leave out, wholly or in part.",
 );
 const MESSAGES_IN: MetricDescriptor = (
     "corelog_broker_topic_messages_in_total",
-    MetricKind::Counter,
     "Messages of a topic that this broker has accepted from producers.",
 );
 const BYTES_IN: MetricDescriptor = (
     "corelog_broker_topic_bytes_in_total",
-    MetricKind::Counter,
     "Bytes of a topic's batches that this broker has accepted from producers.",
 );
 const MESSAGES_OUT: MetricDescriptor = (
     "corelog_broker_topic_messages_out_total",
-    MetricKind::Counter,
     "Messages of a topic that this broker has returned to consumers.",
 );
 const BYTES_OUT: MetricDescriptor = (
     "corelog_broker_topic_bytes_out_total",
-    MetricKind::Counter,
     "Bytes of a topic's batches that this broker has returned to consumers.",
 );
 const AGGREGATED: MetricDescriptor = (
     "corelog_broker_topics_aggregated",
-    MetricKind::Gauge,
     "Topics whose size or traffic is counted under topic=\"other\".",
 );
 

@@ -15,4 +15,4 @@ mod watcher;
 pub(crate) use certificate::Certificate;
 
 pub(super) use stream::{TlsStream, is_client_hello};
-pub(crate) use watcher::CertificateWatcher;
+pub(crate) use watcher::watch_certificate;

@@ -4,21 +4,15 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::certificate::{Certificate, CertificateAndKeyFileHashes};
 use super::validity::Validity;
 use crate::log::events;
+use crate::periodic_thread::PeriodicThread;
 
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
-
-/// The handle of the watcher thread, which runs until this is dropped.
-pub(crate) struct CertificateWatcher {
-    _stop: mpsc::Sender<()>,
-}
 
 #[derive(Default)]
 struct WatcherState {
@@ -32,18 +26,13 @@ struct WatcherState {
     last_expiry_warning: Option<((Validity, bool), Instant)>,
 }
 
-impl CertificateWatcher {
-    pub(crate) fn start(certificate: Arc<Certificate>) -> io::Result<CertificateWatcher> {
-        let (stop, stopped) = mpsc::channel();
-        thread::Builder::new().name("broker-tls".to_owned()).spawn(move || {
-            let mut state = WatcherState::default();
-            while stopped.recv_timeout(FILE_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                state.reload_if_changed(&certificate);
-                state.warn_if_expiring(&certificate);
-            }
-        })?;
-        Ok(CertificateWatcher { _stop: stop })
-    }
+pub(crate) fn watch_certificate(certificate: Arc<Certificate>) -> io::Result<PeriodicThread> {
+    let mut state = WatcherState::default();
+    PeriodicThread::start("broker-tls", FILE_CHECK_INTERVAL, move || {
+        state.reload_if_changed(&certificate);
+        state.warn_if_expiring(&certificate);
+        FILE_CHECK_INTERVAL
+    })
 }
 
 impl WatcherState {
