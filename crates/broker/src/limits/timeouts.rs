@@ -99,6 +99,7 @@ impl ConnectionTimers {
 
 #[cfg(test)]
 mod tests {
+    use super::ConnectionPhase::*;
     use super::*;
 
     fn snapshot(phase: ConnectionPhase) -> ActivitySnapshot {
@@ -111,172 +112,103 @@ mod tests {
         }
     }
 
-    fn limits() -> ClientsMay {
+    /// Returns a function that checks a snapshot, a number of milliseconds after `first`.
+    fn timers(
+        first: ActivitySnapshot,
+        login_secs: u64,
+        pressure: MemoryPressure,
+    ) -> impl FnMut(ActivitySnapshot, u64) -> Option<CloseReason> {
         let secs = Duration::from_secs;
-        ClientsMay {
-            login_timeout: secs(1000),
+        let limits = ClientsMay {
+            login_timeout: secs(login_secs),
             idle_timeout: secs(40),
             frame_timeout: secs(30),
             reply_timeout: secs(20),
             ..ClientsMay::default()
+        };
+        let start = Instant::now();
+        let mut timers = ConnectionTimers::new(first, start);
+        move |seen, ms| {
+            timers.check_timeouts(seen, start + Duration::from_millis(ms), &limits, pressure)
         }
     }
 
-    const NO_PRESSURE: MemoryPressure =
-        MemoryPressure { frame_memory_exhausted: false, reply_memory_exhausted: false };
-
     #[test]
     fn each_phase_has_its_own_timeout() {
-        let table = [
-            (ConnectionPhase::Handshaking, 10, Some(CloseReason::HandshakeTimeout)),
-            (ConnectionPhase::Idle, 40, Some(CloseReason::IdleTimeout)),
-            (ConnectionPhase::Receiving, 30, Some(CloseReason::ReceiveTimeout)),
-            (ConnectionPhase::Replying, 20, Some(CloseReason::ReplyTimeout)),
-            (ConnectionPhase::Closing, 1, Some(CloseReason::Stopping)),
-            (ConnectionPhase::Serving, 1_000_000, None),
-        ];
-        for (phase, secs, expected) in table {
-            let now = Instant::now();
-            let mut timers = ConnectionTimers::new(snapshot(phase), now);
-            let at = |more_ms: u64| now + Duration::from_millis(secs * 1000 + more_ms);
-            assert_eq!(
-                timers.check_timeouts(snapshot(phase), at(0), &limits(), NO_PRESSURE),
-                None,
-                "{phase:?}"
-            );
-            assert_eq!(
-                timers.check_timeouts(snapshot(phase), at(1), &limits(), NO_PRESSURE),
-                expected,
-                "{phase:?}"
-            );
+        for (phase, secs, expected) in [
+            (Handshaking, 10, Some(CloseReason::HandshakeTimeout)),
+            (Idle, 40, Some(CloseReason::IdleTimeout)),
+            (Receiving, 30, Some(CloseReason::ReceiveTimeout)),
+            (Replying, 20, Some(CloseReason::ReplyTimeout)),
+            (Closing, 1, Some(CloseReason::Stopping)),
+            (Serving, 1_000_000, None),
+        ] {
+            let mut check = timers(snapshot(phase), 1000, MemoryPressure::default());
+            assert_eq!(check(snapshot(phase), secs * 1000), None, "{phase:?}");
+            assert_eq!(check(snapshot(phase), secs * 1000 + 1), expected, "{phase:?}");
         }
     }
 
     #[test]
     fn time_spent_waiting_for_the_broker_does_not_count_towards_the_handshake_timeout() {
-        let now = Instant::now();
-        let handshaking = snapshot(ConnectionPhase::Handshaking);
-        let mut timers = ConnectionTimers::new(handshaking, now);
-        let mut check = |observed, secs| {
-            timers.check_timeouts(observed, now + Duration::from_secs(secs), &limits(), NO_PRESSURE)
-        };
-        assert_eq!(check(handshaking, 6), None);
+        let handshaking = snapshot(Handshaking);
+        let mut check = timers(handshaking, 1000, MemoryPressure::default());
+        assert_eq!(check(handshaking, 6_000), None);
         assert_eq!(
-            check(ActivitySnapshot { is_waiting_for_broker: true, ..handshaking }, 26),
+            check(ActivitySnapshot { is_waiting_for_broker: true, ..handshaking }, 26_000),
             None
         );
-        assert_eq!(check(handshaking, 30), None);
-        assert_eq!(check(handshaking, 31), Some(CloseReason::HandshakeTimeout));
+        assert_eq!(check(handshaking, 30_000), None);
+        assert_eq!(check(handshaking, 31_000), Some(CloseReason::HandshakeTimeout));
     }
 
     #[test]
     fn a_login_timeout_during_the_handshake_is_reported_as_a_handshake_timeout() {
-        let now = Instant::now();
-        let accepted =
-            ActivitySnapshot { is_unauthenticated: true, ..snapshot(ConnectionPhase::Idle) };
-        let client_limits = ClientsMay { login_timeout: Duration::from_secs(3), ..limits() };
-        let mut timers = ConnectionTimers::new(accepted, now);
-        let mut check = |observed, secs| {
-            timers.check_timeouts(
-                observed,
-                now + Duration::from_secs(secs),
-                &client_limits,
-                NO_PRESSURE,
-            )
-        };
-        let handshaking =
-            ActivitySnapshot { phase: ConnectionPhase::Handshaking, phase_changes: 1, ..accepted };
-        assert_eq!(check(handshaking, 1), None);
+        let accepted = ActivitySnapshot { is_unauthenticated: true, ..snapshot(Idle) };
+        let mut check = timers(accepted, 3, MemoryPressure::default());
+        let handshaking = ActivitySnapshot { phase: Handshaking, phase_changes: 1, ..accepted };
+        assert_eq!(check(handshaking, 1_000), None);
         assert_eq!(
-            check(ActivitySnapshot { is_waiting_for_broker: true, ..handshaking }, 21),
+            check(ActivitySnapshot { is_waiting_for_broker: true, ..handshaking }, 21_000),
             None
         );
-        assert_eq!(check(handshaking, 23), None);
-        assert_eq!(check(handshaking, 24), Some(CloseReason::HandshakeTimeout));
+        assert_eq!(check(handshaking, 23_000), None);
+        assert_eq!(check(handshaking, 24_000), Some(CloseReason::HandshakeTimeout));
     }
 
     #[test]
     fn the_frame_timeout_restarts_on_a_new_frame_but_not_on_more_bytes() {
-        let now = Instant::now();
-        let mut timers = ConnectionTimers::new(snapshot(ConnectionPhase::Receiving), now);
-        let drip =
-            ActivitySnapshot { transferred_bytes: 7, ..snapshot(ConnectionPhase::Receiving) };
-        let late = now + Duration::from_secs(31);
-        assert_eq!(
-            timers.check_timeouts(drip, late, &limits(), NO_PRESSURE),
-            Some(CloseReason::ReceiveTimeout)
-        );
-        let next = ActivitySnapshot { phase_changes: 1, ..drip };
-        assert_eq!(timers.check_timeouts(next, late, &limits(), NO_PRESSURE), None);
+        let mut check = timers(snapshot(Receiving), 1000, MemoryPressure::default());
+        let drip = ActivitySnapshot { transferred_bytes: 7, ..snapshot(Receiving) };
+        assert_eq!(check(drip, 31_000), Some(CloseReason::ReceiveTimeout));
+        assert_eq!(check(ActivitySnapshot { phase_changes: 1, ..drip }, 31_000), None);
     }
 
     #[test]
     fn a_stalled_connection_is_closed_sooner_under_memory_pressure() {
-        let now = Instant::now();
-        let late = now + Duration::from_secs(3);
-        for (phase, pressure, close_reason) in [
-            (
-                ConnectionPhase::Receiving,
-                MemoryPressure { frame_memory_exhausted: true, ..NO_PRESSURE },
-                Some(CloseReason::ReceiveTimeout),
-            ),
-            (
-                ConnectionPhase::Receiving,
-                MemoryPressure { reply_memory_exhausted: true, ..NO_PRESSURE },
-                None,
-            ),
-            (
-                ConnectionPhase::Replying,
-                MemoryPressure { reply_memory_exhausted: true, ..NO_PRESSURE },
-                Some(CloseReason::ReplyTimeout),
-            ),
-            (
-                ConnectionPhase::Idle,
-                MemoryPressure { frame_memory_exhausted: true, reply_memory_exhausted: true },
-                None,
-            ),
+        for (phase, frame_memory_exhausted, reply_memory_exhausted, expected) in [
+            (Receiving, true, false, Some(CloseReason::ReceiveTimeout)),
+            (Receiving, false, true, None),
+            (Replying, false, true, Some(CloseReason::ReplyTimeout)),
+            (Idle, true, true, None),
         ] {
-            let mut timers = ConnectionTimers::new(snapshot(phase), now);
-            assert_eq!(
-                timers.check_timeouts(snapshot(phase), late, &limits(), pressure),
-                close_reason,
-                "{phase:?}"
-            );
-            let mut timers = ConnectionTimers::new(snapshot(phase), now);
-            let moves = ActivitySnapshot { transferred_bytes: 1, ..snapshot(phase) };
-            assert_eq!(
-                timers.check_timeouts(moves, late, &limits(), pressure),
-                None,
-                "{phase:?}, not stalled"
-            );
+            let pressure = MemoryPressure { frame_memory_exhausted, reply_memory_exhausted };
+            let stalled = snapshot(phase);
+            assert_eq!(timers(stalled, 1000, pressure)(stalled, 3_000), expected, "{phase:?}");
+            let moving = ActivitySnapshot { transferred_bytes: 1, ..stalled };
+            assert_eq!(timers(stalled, 1000, pressure)(moving, 3_000), None, "{phase:?}");
         }
     }
 
     #[test]
     fn requests_do_not_extend_the_login_timeout() {
-        let now = Instant::now();
-        let client_limits = ClientsMay { login_timeout: Duration::from_secs(5), ..limits() };
-        let unauthenticated = |phase_changes| ActivitySnapshot {
-            phase_changes,
-            is_unauthenticated: true,
-            ..snapshot(ConnectionPhase::Idle)
-        };
-        let mut timers = ConnectionTimers::new(unauthenticated(0), now);
-        let at = |secs| now + Duration::from_secs(secs);
-        assert_eq!(
-            timers.check_timeouts(unauthenticated(1), at(5), &client_limits, NO_PRESSURE),
-            None
-        );
-        let known = ActivitySnapshot { phase_changes: 2, ..snapshot(ConnectionPhase::Idle) };
-        assert_eq!(timers.check_timeouts(known, at(6), &client_limits, NO_PRESSURE), None);
+        let known = |phase_changes| ActivitySnapshot { phase_changes, ..snapshot(Idle) };
+        let unknown = |changes| ActivitySnapshot { is_unauthenticated: true, ..known(changes) };
+        let mut check = timers(unknown(0), 5, MemoryPressure::default());
+        assert_eq!(check(unknown(1), 5_000), None);
+        assert_eq!(check(known(2), 6_000), None);
         // After a logout, the login timeout starts again.
-        assert_eq!(
-            timers.check_timeouts(unauthenticated(3), at(10), &client_limits, NO_PRESSURE),
-            None
-        );
-        assert_eq!(
-            timers.check_timeouts(unauthenticated(4), at(12), &client_limits, NO_PRESSURE),
-            Some(CloseReason::LoginTimeout)
-        );
+        assert_eq!(check(unknown(3), 10_000), None);
+        assert_eq!(check(unknown(4), 12_000), Some(CloseReason::LoginTimeout));
     }
 }

@@ -201,67 +201,28 @@ mod tests {
     #[test]
     fn only_consecutive_small_requests_for_one_partition_trigger_a_migration() {
         let mut affinity = PartitionAffinity::default();
-        assert_eq!(
-            count_migration_triggers(
-                &mut affinity,
-                FIRST_PARTITION,
-                3 * REQUESTS_BEFORE_MIGRATION - 1,
-                MIGRATABLE_REQUEST_BYTES_MAX
-            ),
-            2
-        );
-        assert_eq!(
-            count_migration_triggers(
-                &mut affinity,
-                SECOND_PARTITION,
-                REQUESTS_BEFORE_MIGRATION - 1,
-                MIGRATABLE_REQUEST_BYTES_MAX
-            ),
-            0,
-            "another partition resets the count"
-        );
-        assert_eq!(
-            count_migration_triggers(
-                &mut affinity,
-                SECOND_PARTITION,
-                REQUESTS_BEFORE_MIGRATION,
-                MIGRATABLE_REQUEST_BYTES_MAX + 1
-            ),
-            0
-        );
-        assert_eq!(
-            count_migration_triggers(
-                &mut affinity,
-                SECOND_PARTITION,
-                REQUESTS_BEFORE_MIGRATION - 1,
-                MIGRATABLE_REQUEST_BYTES_MAX
-            ),
-            0,
-            "a large request resets the count"
-        );
-        assert_eq!(
-            count_migration_triggers(
-                &mut affinity,
-                SECOND_PARTITION,
-                1,
-                MIGRATABLE_REQUEST_BYTES_MAX
-            ),
-            1
-        );
+        let enough = REQUESTS_BEFORE_MIGRATION;
+        let max = MIGRATABLE_REQUEST_BYTES_MAX;
+        for (step, partition, count, bytes, triggers) in [
+            ("the first partition", FIRST_PARTITION, 3 * enough - 1, max, 2),
+            ("another partition resets the count", SECOND_PARTITION, enough - 1, max, 0),
+            ("large requests", SECOND_PARTITION, enough, max + 1, 0),
+            ("a large request resets the count", SECOND_PARTITION, enough - 1, max, 0),
+            ("one more", SECOND_PARTITION, 1, max, 1),
+        ] {
+            assert_eq!(
+                count_migration_triggers(&mut affinity, partition, count, bytes),
+                triggers,
+                "{step}"
+            );
+        }
     }
 
     fn affinity_ready_to_migrate(bytes: usize) -> PartitionAffinity {
         let mut affinity = PartitionAffinity::default();
-        assert_eq!(
-            count_migration_triggers(&mut affinity, FIRST_PARTITION, 1, bytes)
-                + count_migration_triggers(
-                    &mut affinity,
-                    FIRST_PARTITION,
-                    REQUESTS_BEFORE_MIGRATION - 1,
-                    512
-                ),
-            1
-        );
+        let mut make =
+            |count, bytes| count_migration_triggers(&mut affinity, FIRST_PARTITION, count, bytes);
+        assert_eq!(make(1, bytes) + make(REQUESTS_BEFORE_MIGRATION - 1, 512), 1);
         affinity
     }
 

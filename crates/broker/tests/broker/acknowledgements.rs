@@ -1,7 +1,6 @@
 //! `--acknowledge`, and `--sync-interval` with its metric.
 
 use crate::launch::{broker_launcher, log_in, temp_dir};
-use crate::messages::{create_test_topic, options_block, partition_selector, send};
 
 const UNSYNCED_AGE_METRIC: &str = "corelog_unsynced_age_seconds";
 
@@ -17,8 +16,8 @@ fn a_send_is_durable_unless_the_broker_and_the_topic_both_allow_less() {
         let launcher = broker_launcher(&dir).flags("--metrics 127.0.0.1:0 --sync-interval off");
         let process = launcher.flags(flags).start();
         let mut client = log_in(&process);
-        create_test_topic(&mut client, 1, &options_block(&[("durability", durability)]));
-        assert_eq!(send(&mut client, &partition_selector(0), &["lone"]).status(), 0);
+        client.create_test_topic(1, &[("durability", durability)]);
+        client.send_ok(0, &["lone"]);
         process.http().await_metric_value("corelog_append_batches_total", 1.0);
         let syncs = process.http().metric("corelog_log_syncs_total");
         assert_eq!(syncs > 0.0, is_synced, "{flags}, {durability}");
@@ -44,8 +43,8 @@ fn a_single_message_is_eventually_synced_unless_sync_interval_is_off() {
             .flags(flag)
             .start();
         let mut client = log_in(&process);
-        create_test_topic(&mut client, 1, &options_block(&[]));
-        assert_eq!(send(&mut client, &partition_selector(0), &["lone"]).status(), 0);
+        client.create_test_topic(1, &[]);
+        client.send_ok(0, &["lone"]);
         (process, dir)
     });
     default.http().await_metric_value(UNSYNCED_AGE_METRIC, 0.0);

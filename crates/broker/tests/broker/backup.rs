@@ -17,11 +17,10 @@ use tempfile::TempDir;
 
 use crate::accounts::{USER_PASSWORD, create_token, create_user};
 use crate::client::{Client, join};
-use crate::launch::{PASSWORD_VARIABLE, broker_launcher, launcher_without_args, temp_dir};
-use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, encode_topic_path, options_block,
-    parse_poll, partition_selector, send,
+use crate::launch::{
+    ExpectExit, PASSWORD_VARIABLE, broker_launcher, launcher_without_args, temp_dir,
 };
+use crate::messages::{DURABLE_1_MIB_SEGMENTS, ENCODED_CONSUMER, PollFrom, encode_topic_path};
 
 const PASSWORD: &str = "only-in-the-backup";
 const DELETE_TOPIC_OPERATION: u8 = 134;
@@ -41,13 +40,9 @@ fn payload(offset: u64) -> String {
 fn start_broker_with_messages(data: &Path, messages: u64) -> (Process, Client) {
     let (program, mut client) =
         start_and_log_in(broker_launcher(data).env(PASSWORD_VARIABLE, PASSWORD));
-    create_test_topic(
-        &mut client,
-        1,
-        &options_block(&[("durability", "persisted"), ("segment_size", "1MiB")]),
-    );
+    client.create_test_topic(1, DURABLE_1_MIB_SEGMENTS);
     for offset in 0..messages {
-        assert_eq!(send(&mut client, &partition_selector(0), &[&payload(offset)]).status(), 0);
+        client.send_ok(0, &[&payload(offset)]);
     }
     (program, client)
 }
@@ -55,22 +50,6 @@ fn start_broker_with_messages(data: &Path, messages: u64) -> (Process, Client) {
 /// Starts a broker without a password variable, so that only the stored password works.
 fn start_with_stored_password(data: &Path) -> (Process, Client) {
     start_and_log_in(broker_launcher(data).env_remove(PASSWORD_VARIABLE))
-}
-
-/// Checks every message and returns their number.
-fn verify_and_count_messages(client: &mut Client) -> u64 {
-    let mut next = 0;
-    loop {
-        let body = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(next), 100, false);
-        let messages = parse_poll(&client.query(100, &body)).messages;
-        if messages.is_empty() {
-            return next;
-        }
-        for (offset, text) in messages {
-            assert!(offset == next && text == payload(next), "offset {offset}, expected {next}");
-            next += 1;
-        }
-    }
 }
 
 /// Returns the backup command. It runs in `dir`, which is not the broker's working directory.
@@ -86,7 +65,7 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
     let data = dir.path().join("d".repeat(120));
     let (program, mut client) = start_broker_with_messages(&data, 0);
     let consumer = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
-    assert_eq!(send(&mut client, &partition_selector(0), &[&payload(0), &payload(1)]).status(), 0);
+    client.send_ok(0, &[&payload(0), &payload(1)]);
     client.execute(161, &join([&consumer, &1_u64.to_le_bytes(), &[1]])).expect_ok();
     create_user(&mut client, "alice", &[0]).expect_ok();
     let token = create_token(&mut client, "token", 0);
@@ -95,27 +74,21 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
     let (before, report) = thread::scope(|scope| {
         scope.spawn(|| {
             for offset in (2..10_000).take_while(|_| !is_done.load(Ordering::SeqCst)) {
-                assert_eq!(
-                    send(&mut client, &partition_selector(0), &[&payload(offset)]).status(),
-                    0
-                );
+                client.send_ok(0, &[&payload(offset)]);
                 sent.store(offset + 1, Ordering::SeqCst);
             }
         });
         let before = until("two segments", || sent.load(Ordering::SeqCst), |sent| *sent > 120);
         let report = backup_command(&dir, data.to_str().unwrap(), "copy")
-            .run_to_exit()
-            .assert_success()
+            .expect_exit(0, "")
             .combined_output();
         is_done.store(true, Ordering::SeqCst);
         (before, report)
     });
     assert!(report.contains("copy, partitions: 1") && report.contains("linked: 0"), "{report}");
     assert_eq!(fs::metadata(data.join("control.sock")).unwrap().mode() & 0o777, 0o600);
-    backup_command(&dir, data.to_str().unwrap(), "copy")
-        .run_to_exit()
-        .assert_code_and_output(1, "copy is not empty");
-    assert_eq!(verify_and_count_messages(&mut client), sent.into_inner());
+    backup_command(&dir, data.to_str().unwrap(), "copy").expect_exit(1, "copy is not empty");
+    assert_eq!(client.verify_messages(0, payload), sent.into_inner());
     client.execute(DELETE_TOPIC_OPERATION, &encode_topic_path()).expect_ok();
     let log = program.terminate();
     for event in ["backup_started", "backup_completed", "backup_failed"] {
@@ -124,10 +97,10 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
     assert!(!data.join("control.sock").exists());
 
     let (program, mut client) = start_with_stored_password(&dir.path().join("copy"));
-    assert!(verify_and_count_messages(&mut client) >= before);
+    assert!(client.verify_messages(0, payload) >= before);
     assert_eq!(client.query(120, &consumer).body[12..], 1_u64.to_le_bytes());
-    client.log_in_with("1.0", &[&token]).expect_ok();
-    client.log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
+    client.log_in_as(&[&token]).expect_ok();
+    client.log_in_as(&["alice", USER_PASSWORD]).expect_ok();
     assert!(program.terminate().contains("not_clean=0"));
 }
 
@@ -136,12 +109,12 @@ fn a_backup_under_load_shows_all_partitions_at_one_instant() {
     let dir = temp_dir();
     let launcher = broker_launcher(dir.path().join("data")).env(PASSWORD_VARIABLE, PASSWORD);
     let (_program, mut client) = start_and_log_in(launcher);
-    create_test_topic(&mut client, 100, &[]);
+    client.create_test_topic(100, &[]);
     let is_done = AtomicBool::new(false);
     let backup = thread::scope(|scope| {
         scope.spawn(|| {
             for id in [0, 99].into_iter().cycle().take_while(|_| !is_done.load(Ordering::SeqCst)) {
-                assert_eq!(send(&mut client, &partition_selector(id), &["x"]).status(), 0);
+                client.send_ok(id, &["x"]);
             }
         });
         let backup = backup_command(&dir, "data", "copy").run_to_exit();
@@ -150,10 +123,8 @@ fn a_backup_under_load_shows_all_partitions_at_one_instant() {
     });
     backup.assert_success();
     let (_restored, mut client) = start_with_stored_password(&dir.path().join("copy"));
-    let [first, last] = [0, 99].map(|id| {
-        let body = encode_poll(&ENCODED_CONSUMER, Some(id), PollFrom::Offset(0), 100_000, false);
-        parse_poll(&client.query(100, &body)).messages.len()
-    });
+    let [first, last] =
+        [0, 99].map(|id| client.poll(id, PollFrom::Offset(0), 100_000).messages.len());
     assert!(first == last || first == last + 1, "{first} and {last} messages");
 }
 
@@ -162,7 +133,7 @@ fn a_backup_links_the_sealed_segments_on_request() {
     let dir = temp_dir();
     let _running = start_broker_with_messages(&dir.path().join("data"), 60);
     let backup = launcher_without_args().working_dir(&dir).flags("backup --data data --link copy");
-    backup.run_to_exit().assert_success();
+    backup.expect_exit(0, "");
     let segment = dir.path().join("copy/streams/0/topics/0/partitions/0/00000000000000000000.log");
     assert_eq!(fs::metadata(segment).unwrap().nlink(), 2);
 }
@@ -186,13 +157,13 @@ fn backup_works_offline_and_online_despite_a_killed_brokers_stale_control_socket
     let data = dir.path().join("data");
     drop(start_broker_with_messages(&data, 3));
     assert!(data.join("control.sock").exists());
-    backup_command(&dir, "data", "offline").run_to_exit().assert_success();
+    backup_command(&dir, "data", "offline").expect_exit(0, "");
     assert_eq!(
-        verify_and_count_messages(&mut start_with_stored_password(&dir.path().join("offline")).1),
+        start_with_stored_password(&dir.path().join("offline")).1.verify_messages(0, payload),
         3
     );
     let (program, _) = start_with_stored_password(&data);
-    backup_command(&dir, "data", "online").run_to_exit().assert_success();
+    backup_command(&dir, "data", "online").expect_exit(0, "");
     let log = program.terminate();
     assert!(log.contains("backup_completed") && log.contains("omitted_messages"), "{log}");
 }
@@ -208,7 +179,7 @@ fn a_backup_inside_the_data_directory_causes_a_warning() {
     for name in ["online", "offline"] {
         for (parent, is_inside) in [("data/a", true), ("link", true), ("data/out", false)] {
             let backup = backup_command(&dir, "data", &format!("{parent}/{name}"));
-            let output = backup.run_to_exit().assert_success().combined_output();
+            let output = backup.expect_exit(0, "").combined_output();
             assert_eq!(output.contains("inside the data directory"), is_inside, "{output}");
         }
         drop(running.take());
@@ -219,11 +190,8 @@ fn a_backup_inside_the_data_directory_causes_a_warning() {
 fn a_backup_of_an_invalid_data_directory_creates_nothing() {
     let dir = temp_dir();
     backup_command(&dir, "typo", "copy")
-        .run_to_exit()
-        .assert_code_and_output(1, "cannot open the data directory typo: No such file");
-    backup_command(&dir, ".", "copy")
-        .run_to_exit()
-        .assert_code_and_output(1, "is not a data directory");
+        .expect_exit(1, "cannot open the data directory typo: No such file");
+    backup_command(&dir, ".", "copy").expect_exit(1, "is not a data directory");
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
 }
 
@@ -243,9 +211,7 @@ fn an_interrupted_backup_fails_and_its_incomplete_copy_cannot_be_opened() {
             client.execute(DELETE_TOPIC_OPERATION, &encode_topic_path()).body_error_code(),
             58
         );
-        backup_command(&dir, "data", "second")
-            .run_to_exit()
-            .assert_code_and_output(1, "another backup is running");
+        backup_command(&dir, "data", "second").expect_exit(1, "another backup is running");
         match is_killed {
             true => drop(program),
             false => assert!(program.terminate().contains("backup_failed")),
@@ -253,10 +219,8 @@ fn an_interrupted_backup_fails_and_its_incomplete_copy_cannot_be_opened() {
         running
             .wait()
             .assert_code_and_output(1, "the broker stopped without confirming the backup");
-        broker_launcher(&copy).run_to_exit().assert_code_and_output(1, "is an incomplete backup");
-        backup_command(&dir, "copy", "again")
-            .run_to_exit()
-            .assert_code_and_output(1, "is an incomplete backup");
+        broker_launcher(&copy).expect_exit(1, "is an incomplete backup");
+        backup_command(&dir, "copy", "again").expect_exit(1, "is an incomplete backup");
     }
 }
 
@@ -304,9 +268,7 @@ fn a_broker_that_cannot_bind_its_control_socket_still_serves() {
     let dir = temp_dir();
     fs::create_dir_all(dir.path().join("data/control.sock")).unwrap();
     let (program, mut client) = start_broker_with_messages(&dir.path().join("data"), 1);
-    backup_command(&dir, "data", "copy")
-        .run_to_exit()
-        .assert_code_and_output(1, "nothing listens on its control socket");
-    assert_eq!(verify_and_count_messages(&mut client), 1);
+    backup_command(&dir, "data", "copy").expect_exit(1, "nothing listens on its control socket");
+    assert_eq!(client.verify_messages(0, payload), 1);
     assert!(program.terminate().contains("control_unavailable"));
 }

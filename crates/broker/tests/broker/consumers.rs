@@ -3,10 +3,10 @@
 
 use corelog_testkit::wait::until;
 
-use crate::client::{Client, encode_name, encode_string_id, join};
+use crate::client::{Client, encode_string_id, join};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, encode_topic_path, options_block,
-    parse_poll, partition_selector, send,
+    ENCODED_CONSUMER, PollFrom, encode_group_creation, encode_poll, encode_topic_path,
+    encoded_group_path, parse_poll,
 };
 use crate::nodes::TestCluster;
 use crate::nodes::leader_client::{
@@ -25,10 +25,6 @@ fn numbered_consumer(number: u32) -> Vec<u8> {
     join([&[1, 1, 4], &number.to_le_bytes()])
 }
 
-fn encode_group_creation() -> Vec<u8> {
-    join([&encode_topic_path(), &encode_name("g")])
-}
-
 fn encode_next(consumer: &[u8], count: u32) -> Vec<u8> {
     encode_poll(consumer, Some(0), PollFrom::Next, count, true)
 }
@@ -44,8 +40,7 @@ fn stored_offset(client: &mut Client, consumer: &[u8]) -> Option<u64> {
 }
 
 fn first_offset(client: &mut Client, partition: u32) -> u64 {
-    let body = encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 1, false);
-    parse_poll(&client.query(100, &body)).messages[0].0
+    client.poll(partition, PollFrom::First, 1).messages[0].0
 }
 
 /// Starts a broker with a topic whose partitions are limited to 2 MiB each.
@@ -53,8 +48,7 @@ fn start_limited(partitions: u32) -> (TestBroker, Client) {
     let broker = TestBroker::start();
     let mut client = broker.log_in();
     let limit = format!("{}MiB", 2 * partitions);
-    let options = options_block(&[("segment_size", "1MiB"), ("max_topic_size", &limit)]);
-    create_test_topic(&mut client, partitions, &options);
+    client.create_test_topic(partitions, &[("segment_size", "1MiB"), ("max_topic_size", &limit)]);
     (broker, client)
 }
 
@@ -62,7 +56,7 @@ fn start_limited(partitions: u32) -> (TestBroker, Client) {
 fn send_backlog(client: &mut Client, partition: u32) {
     let payload = "x".repeat(1 << 18);
     for _ in 0..32 {
-        assert_eq!(send(client, &partition_selector(partition), &[&payload]).status(), 0);
+        client.send_ok(partition, &[&payload]);
     }
 }
 
@@ -91,7 +85,7 @@ fn a_new_group_holds_retention_in_all_partitions() {
     let mut client = broker.log_in();
     send_backlog(&mut client, 1);
     assert_eq!([0, 1].map(|partition| first_offset(&mut client, partition)), [0, 0]);
-    client.execute(140, &join([&encode_topic_path(), &encode_string_id("g")])).expect_ok();
+    client.execute(140, &encoded_group_path()).expect_ok();
     until("retention", || first_offset(&mut client, 1), |first| *first > 0);
 }
 
@@ -100,10 +94,10 @@ fn a_reset_undoes_the_last_automatic_commit_and_an_orderly_close_keeps_it() {
     for consumer in [&ENCODED_CONSUMER, GROUP] {
         let (mut broker, mut admin) = start_limited(1);
         admin.execute(139, &encode_group_creation()).expect_ok();
-        send(&mut admin, &partition_selector(0), &["a", "b", "c", "d", "e", "f"]);
+        admin.send_to(0, &["a", "b", "c", "d", "e", "f"]);
         let log_in = || {
             let mut client = broker.log_in();
-            client.execute(148, &join([&encode_topic_path(), &encode_string_id("g")])).expect_ok();
+            client.execute(148, &encoded_group_path()).expect_ok();
             client
         };
         let mut client = log_in();
@@ -134,7 +128,7 @@ fn a_reset_undoes_the_last_automatic_commit_and_an_orderly_close_keeps_it() {
 #[test]
 fn a_close_before_the_reply_undoes_the_automatic_commit() {
     let (broker, mut admin) = start_limited(1);
-    send(&mut admin, &partition_selector(0), &["a"]);
+    admin.send_to(0, &["a"]);
     let mut client = broker.log_in();
     // Corking sends the request together with the end of the stream.
     rustix::net::sockopt::set_tcp_cork(client.socket(), true).unwrap();
@@ -146,7 +140,7 @@ fn a_close_before_the_reply_undoes_the_automatic_commit() {
 #[test]
 fn an_automatic_commit_stays_if_the_offset_or_the_assignment_has_changed() {
     let (broker, mut admin) = start_limited(1);
-    send(&mut admin, &partition_selector(0), &["a", "b", "c", "d"]);
+    admin.send_to(0, &["a", "b", "c", "d"]);
     let mut client = broker.log_in();
     poll_without_reading(&mut client, &ENCODED_CONSUMER, 2);
     admin.execute(161, &encode_store_offset(&ENCODED_CONSUMER, 2)).expect_ok();
@@ -155,9 +149,9 @@ fn an_automatic_commit_stays_if_the_offset_or_the_assignment_has_changed() {
 
     // Of a member's two partitions, the second one moves to a member that joins.
     admin.execute(136, &join([&encode_topic_path(), &1_u32.to_le_bytes()])).expect_ok();
-    send(&mut admin, &partition_selector(1), &["a", "b"]);
+    admin.send_to(1, &["a", "b"]);
     admin.execute(139, &encode_group_creation()).expect_ok();
-    let group_path = join([&encode_topic_path(), &encode_string_id("g")]);
+    let group_path = encoded_group_path();
     let poll = encode_poll(GROUP, Some(1), PollFrom::Next, 1, true);
     let mut client = broker.log_in();
     client.execute(148, &group_path).expect_ok();
@@ -173,7 +167,7 @@ fn retention_keeps_the_messages_of_an_automatic_commit_that_may_be_undone() {
     let (broker, mut admin) = start_limited(1);
     let payload = "x".repeat(600 << 10);
     for _ in 0..3 {
-        send(&mut admin, &partition_selector(0), &[&payload]);
+        admin.send_to(0, &[&payload]);
     }
     let mut client = broker.log_in();
     assert_eq!(poll_next(&mut client, &ENCODED_CONSUMER, 3), [0, 1, 2]);
@@ -187,7 +181,7 @@ fn retention_keeps_the_messages_of_an_automatic_commit_that_may_be_undone() {
 fn names_with_equal_hashes_have_their_own_offsets() {
     let (mut broker, mut client) = start_limited(1);
     let [first, second] = colliding_consumers();
-    send(&mut client, &partition_selector(0), &["a", "b", "c"]);
+    client.send_to(0, &["a", "b", "c"]);
     client.execute(161, &encode_store_offset(&first, 1)).expect_ok();
     drop(client);
     broker.restart();
@@ -204,7 +198,7 @@ fn a_cluster_keeps_names_apart_once_it_is_upgraded() {
     let [first, second] = colliding_consumers();
     nodes.start_all(0..2);
     for node in 0..2 {
-        nodes.run_cluster_command(0, &["add", &nodes.peer_listen_address(node)]).unwrap();
+        nodes.add(0, node).unwrap();
     }
     nodes.execute_on_leader(161, &encode_store_offset(&first, 8));
     assert_eq!(nodes.stored_offset(&second), Some(8), "level 2 knows only the hash");
@@ -224,7 +218,7 @@ fn a_data_directory_in_format_8_keeps_its_named_offsets() {
         nodes.start(0);
         nodes.assert_serves(0..3);
         assert_eq!(colliding_consumers().map(|it| nodes.stored_offset(&it)), [Some(0), Some(1)]);
-        let group = nodes.query(600, &join([&encode_topic_path(), &encode_string_id("g")]));
+        let group = nodes.query(600, &encoded_group_path());
         assert!(!group.body.is_empty());
     }
 }
@@ -232,7 +226,7 @@ fn a_data_directory_in_format_8_keeps_its_named_offsets() {
 #[test]
 fn a_poll_that_cannot_commit_fails() {
     let (_broker, mut client) = start_limited(1);
-    send(&mut client, &partition_selector(0), &["a"]);
+    client.send_to(0, &["a"]);
     for number in 0..10_000 {
         assert_eq!(poll_next(&mut client, &numbered_consumer(number), 1), [0]);
     }

@@ -10,7 +10,7 @@ use corelog::machine::Runtime;
 use corelog::{BatchBuilder, Message};
 
 use crate::client::{Client, join};
-use crate::messages::{self, ENCODED_CONSUMER, PollFrom};
+use crate::messages::{PollFrom, encode_send, encode_topic_path, partition_selector, poll_body};
 use crate::test_broker::TestBroker;
 
 /// The allowed deviation from the expected copies per byte. A few bytes are copied twice: up to 4
@@ -43,7 +43,7 @@ fn the_broker_copies_message_bytes_once_for_a_send_and_not_at_all_for_a_poll() {
             let mut client = broker.log_in();
             // With two shards, some partitions belong to the connection's shard, and the others
             // need cross-shard requests.
-            messages::create_test_topic(&mut client, 4, &[]);
+            client.create_test_topic(4, &[]);
             let what = format!("{messages} a batch on {runtime}");
             let (bytes, copied) = measure_sent_and_copied_bytes(&mut client, messages, batches);
             // While the disk is congested, the log copies unwritten bytes into larger buffers.
@@ -74,17 +74,12 @@ fn measure_sent_and_copied_bytes(client: &mut Client, messages: u32, batches: us
     }
     let batch = batch.finish().unwrap().to_vec();
     let frame = |to: usize| {
-        let body =
-            messages::encode_send(&messages::partition_selector(to as u32 % 4), messages, &batch);
+        let body = encode_send(&partition_selector(to as u32 % 4), messages, &batch);
         client.encode_frame(160, 0, &body)
     };
     let frames: Vec<_> = (0..batches).map(frame).collect();
     let flush = |partition: u32| {
-        client.encode_frame(
-            2,
-            102,
-            &join([&messages::encode_topic_path(), &partition.to_le_bytes(), &[0]]),
-        )
+        client.encode_frame(2, 102, &join([&encode_topic_path(), &partition.to_le_bytes(), &[0]]))
     };
     let flushes: Vec<_> = (0..4).map(flush).collect();
     let ((), copied) = interpose::count_copied_bytes(|| {
@@ -104,13 +99,7 @@ fn measure_polled_and_copied_bytes(client: &mut Client, messages: u32) -> (u64, 
             let mut offset = 0;
             loop {
                 let from = PollFrom::Offset(offset);
-                let poll = messages::encode_poll(
-                    &ENCODED_CONSUMER,
-                    Some(partition),
-                    from,
-                    messages,
-                    false,
-                );
+                let poll = poll_body(partition, from, messages);
                 let reply = client.query(100, &poll);
                 assert_eq!(reply.status(), 0);
                 if reply.body.len() <= 16 {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::launch::{broker_launcher, launcher_without_args, temp_dir};
+use crate::launch::{ExpectExit, broker_launcher, launcher_without_args, temp_dir};
 
 /// The warnings about other data directories in one run on `data`, which is relative to `dir`.
 fn run_and_collect_nested_data_dir_warnings(dir: &Path, data: &str) -> String {
@@ -45,8 +45,7 @@ fn no_nested_data_directory_warning_for_a_backup_a_sibling_or_a_self_symlink() {
     launcher_without_args()
         .working_dir(&dir)
         .flags("--data first backup second/backup")
-        .run_to_exit()
-        .assert_success();
+        .expect_exit(0, "");
     first.terminate();
     assert_eq!(run_and_collect_nested_data_dir_warnings(dir.path(), "second"), "");
 }

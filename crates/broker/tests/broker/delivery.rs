@@ -2,16 +2,12 @@
 
 use corelog::machine::Runtime;
 
-use crate::client::{Client, Reply, join};
+use crate::client::{Client, Reply, encode_name, join};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, PollReply, create_test_topic, encode_poll, encode_topic_path,
-    parse_poll, partition_selector, send,
+    ENCODED_CONSUMER, PollFrom, PollReply, STREAM, TOPIC, encode_create_topic, encode_poll,
+    encode_topic_path, parse_poll, send,
 };
 use crate::test_broker::TestBroker;
-
-fn poll(client: &mut Client, from: PollFrom, count: u32) -> PollReply {
-    parse_poll(&client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), from, count, false)))
-}
 
 fn payload_texts(polled: &PollReply) -> Vec<&str> {
     polled.messages.iter().map(|(_, text)| text.as_str()).collect()
@@ -29,24 +25,23 @@ fn every_polling_strategy_works_on_the_ring_runtime() {
 
 fn check_polling_strategies(runtime: Runtime) {
     let mut broker = TestBroker::start_with(move |config| config.runtime = Some(runtime));
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &[]);
-    let first = send(&mut client, &partition_selector(0), &["a", "b", "c"]);
+    let mut client = broker.log_in_with_topic(1, &[]);
+    let first = client.send_to(0, &["a", "b", "c"]);
     assert_eq!(first.body[16..24], 0_u64.to_le_bytes());
-    let second = send(&mut client, &partition_selector(0), &["d", "e"]);
+    let second = client.send_to(0, &["d", "e"]);
     assert_eq!(second.body[16..24], 3_u64.to_le_bytes());
     let check = |client: &mut Client| {
-        let all = poll(client, PollFrom::First, 100);
+        let all = client.poll(0, PollFrom::First, 100);
         assert_eq!((all.last_offset, payload_texts(&all)), (4, vec!["a", "b", "c", "d", "e"]));
         assert_eq!(all.messages.iter().map(|(o, _)| *o).collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
-        assert_eq!(payload_texts(&poll(client, PollFrom::Offset(1), 3)), ["b", "c", "d"]);
-        assert_eq!(payload_texts(&poll(client, PollFrom::Last, 2)), ["d", "e"]);
-        assert_eq!(payload_texts(&poll(client, PollFrom::Next, 1)), ["a"], "nothing was stored");
-        assert_eq!(payload_texts(&poll(client, PollFrom::Timestamp(0), 2)), ["a", "b"]);
-        assert!(poll(client, PollFrom::Timestamp(u64::MAX), 2).messages.is_empty());
-        assert!(poll(client, PollFrom::Offset(5), 2).messages.is_empty());
+        assert_eq!(payload_texts(&client.poll(0, PollFrom::Offset(1), 3)), ["b", "c", "d"]);
+        assert_eq!(payload_texts(&client.poll(0, PollFrom::Last, 2)), ["d", "e"]);
+        assert_eq!(payload_texts(&client.poll(0, PollFrom::Next, 1)), ["a"], "nothing was stored");
+        assert_eq!(payload_texts(&client.poll(0, PollFrom::Timestamp(0), 2)), ["a", "b"]);
+        assert!(client.poll(0, PollFrom::Timestamp(u64::MAX), 2).messages.is_empty());
+        assert!(client.poll(0, PollFrom::Offset(5), 2).messages.is_empty());
         assert_eq!(
-            poll(client, PollFrom::First, 0).last_offset,
+            client.poll(0, PollFrom::First, 0).last_offset,
             4,
             "a poll of 0 messages reports the last offset"
         );
@@ -60,9 +55,8 @@ fn check_polling_strategies(runtime: Runtime) {
 #[test]
 fn offsets_are_stored_reported_deleted_and_survive_a_restart() {
     let mut broker = TestBroker::start();
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &[]);
-    send(&mut client, &partition_selector(0), &["a", "b", "c"]);
+    let mut client = broker.log_in_with_topic(1, &[]);
+    client.send_to(0, &["a", "b", "c"]);
     let path = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
     let get = |client: &mut Client| client.query(120, &path).body;
     assert!(get(&mut client).is_empty(), "nothing is stored");
@@ -86,8 +80,7 @@ fn offsets_are_stored_reported_deleted_and_survive_a_restart() {
 #[test]
 fn key_and_round_robin_partitioning_select_the_right_partitions() {
     let broker = TestBroker::start();
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 3, &[]);
+    let mut client = broker.log_in_with_topic(3, &[]);
     let partition = |reply: Reply| {
         assert_eq!(reply.status(), 0, "{reply:?}");
         u32::from_le_bytes(reply.body[12..16].try_into().unwrap())
@@ -98,11 +91,7 @@ fn key_and_round_robin_partitioning_select_the_right_partitions() {
     assert_eq!(partition(send(&mut client, &key, &["k"])), 1);
     let turns: Vec<u32> = (0..4).map(|_| partition(send(&mut client, &[1, 0], &["t"]))).collect();
     assert_eq!(turns, [0, 1, 2, 0]);
-    assert_eq!(
-        send(&mut client, &partition_selector(3), &["x"]).status(),
-        20,
-        "there is no partition 3"
-    );
+    assert_eq!(client.send_to(3, &["x"]).status(), 20, "there is no partition 3");
 }
 
 #[test]
@@ -111,19 +100,19 @@ fn a_send_with_enforce_fsync_is_acknowledged_only_when_durable() {
     let mut client = broker.log_in();
     // The option `enforce_fsync = true`, encoded as a string key and a bool value.
     let option = [&[2, 13, 0, 0, 0][..], b"enforce_fsync", &[3, 1, 0, 0, 0, 1]].concat();
-    create_test_topic(&mut client, 1, &option);
-    send(&mut client, &partition_selector(0), &["kept"]);
+    client.execute(128, &encode_name(STREAM)).expect_ok();
+    client.execute(132, &encode_create_topic(STREAM, 1, TOPIC, &option)).expect_ok();
+    client.send_to(0, &["kept"]);
     // Polls of such a topic return only durable messages, so seeing the message proves that it is
     // durable.
-    assert_eq!(payload_texts(&poll(&mut client, PollFrom::First, 1)), ["kept"]);
+    assert_eq!(payload_texts(&client.poll(0, PollFrom::First, 1)), ["kept"]);
 }
 
 #[test]
 fn a_flush_succeeds_with_and_without_fsync_and_rejects_other_flags() {
     let broker = TestBroker::start();
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &[]);
-    send(&mut client, &partition_selector(0), &["a"]);
+    let mut client = broker.log_in_with_topic(1, &[]);
+    client.send_to(0, &["a"]);
     let flush = |fsync: u8| join([&encode_topic_path(), &[0; 4], &[fsync]]);
     for fsync in [0, 1] {
         let reply = client.query(102, &flush(fsync));

@@ -14,7 +14,6 @@ use tempfile::TempDir;
 
 use crate::client::{Client, PASSWORD, join};
 use crate::launch::{PASSWORD_VARIABLE, broker_launcher, launcher_without_args, log_in, temp_dir};
-use crate::messages::create_test_topic;
 
 /// Returns a launcher for a broker in `dir`. Each word of `args_and_env` is an argument, or an
 /// environment variable if it contains `=`.
@@ -159,7 +158,7 @@ fn new_directories_are_private_and_existing_ones_keep_their_mode() {
     };
     let program = start_broker(&dir, "--tier ./bucket CORELOG_ROOT_PASSWORD=iggy");
     let mut client = log_in(&program);
-    create_test_topic(&mut client, 1, &[]);
+    client.create_test_topic(1, &[]);
     drop(client);
     assert_eq!(mode("data") & 0o007, 0);
     set("data", 0o700);

@@ -6,33 +6,23 @@ use std::net::TcpStream;
 
 use corelog_testkit::broker::Metrics;
 
-use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, partition_selector, send,
-};
+use crate::messages::{PollFrom, poll_body};
 use crate::test_broker::TestBroker;
-
-fn start_broker_with_metrics() -> TestBroker {
-    TestBroker::start_with(|config| config.metrics = Some("127.0.0.1:0".parse().unwrap()))
-}
 
 #[test]
 fn requests_are_counted_in_valid_exposition_format() {
-    let broker = start_broker_with_metrics();
+    let broker = TestBroker::start_with_metrics();
     let http = broker.http();
     http.await_metric_value("corelog_broker_connections", 0.0);
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 2, &[]);
+    let mut client = broker.log_in_with_topic(2, &[]);
     for sent in 1..=10 {
-        assert_eq!(send(&mut client, &partition_selector(1), &["a", "b"]).status(), 0);
+        client.send_ok(1, &["a", "b"]);
         // Waiting for the metric also spaces the sends apart. The latency histogram records only a
         // sample of the appends that are less than 20 us apart, and this test expects all ten.
         http.await_metric_value("corelog_append_batches_total", sent.into());
     }
     for partition in 0..2 {
-        client.query(
-            100,
-            &encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 100, false),
-        );
+        client.query(100, &poll_body(partition, PollFrom::First, 100));
     }
     assert_eq!(client.execute(130, &[2, 1, b'x']).body_error_code(), 1009);
     assert_eq!(client.query(9999, &[]).status(), 3);
@@ -61,7 +51,7 @@ fn requests_are_counted_in_valid_exposition_format() {
     assert!(samples.sum("process_max_fds") >= samples.sum("process_open_fds").max(1.0));
     assert_buckets_are_cumulative(&samples);
     // Counters keep increasing, and a scrape does not reset them.
-    send(&mut client, &partition_selector(0), &["c"]);
+    client.send_to(0, &["c"]);
     http.await_metric_value("corelog_append_batches_total", 11.0);
     http.await_status_and_body("/metrics?x", 200, "corelog_build_info");
     let later = http.metrics().0;
@@ -100,7 +90,7 @@ fn assert_buckets_are_cumulative(samples: &Metrics) {
 
 #[test]
 fn the_http_endpoint_rejects_bad_requests_and_reports_unhealthy_during_shutdown() {
-    let mut broker = start_broker_with_metrics();
+    let mut broker = TestBroker::start_with_metrics();
     let http = broker.http();
     assert_eq!(http.get("/health"), (200, "serving\n".to_owned()));
     assert_eq!(http.get("/").0, 404);
@@ -127,7 +117,7 @@ fn the_http_endpoint_rejects_bad_requests_and_reports_unhealthy_during_shutdown(
 
 #[test]
 fn the_http_endpoint_describes_the_topic_options_as_json() {
-    let broker = start_broker_with_metrics();
+    let broker = TestBroker::start_with_metrics();
     let options = |scope| broker.http().get(&format!("/options/{scope}"));
     let rows: Vec<serde_json::Value> = serde_json::from_str(&options("topic").1).unwrap();
     let row = |key| rows.iter().find(|row| row["key"] == key).unwrap();

@@ -11,7 +11,6 @@ use tempfile::TempDir;
 
 use crate::client::Client;
 use crate::launch::{broker_launcher, open_descriptor_count, proc_status_kib, temp_dir};
-use crate::messages::{create_test_topic, partition_selector, send};
 
 /// Starts a broker with a topic. Returns its directory, process and address, and a logged-in
 /// client.
@@ -21,8 +20,8 @@ fn start_broker_with_topic() -> (TempDir, Process, SocketAddr, Client) {
         broker_launcher(&directory).flags("--log-level error --metrics 127.0.0.1:0").start();
     let address = process.listen_address();
     let mut root = Client::connect_as_root(address);
-    create_test_topic(&mut root, 2, &[]);
-    assert_eq!(send(&mut root, &partition_selector(0), &["x"]).status(), 0);
+    root.create_test_topic(2, &[]);
+    root.send_ok(0, &["x"]);
     (directory, process, address, root)
 }
 
@@ -59,11 +58,7 @@ fn a_client_that_never_reads_replies_gets_backpressure() {
         })
         .collect();
     for number in 0..200 {
-        assert_eq!(
-            send(&mut root, &partition_selector(number % 2), &["y"]).status(),
-            0,
-            "others are served"
-        );
+        assert_eq!(root.send_to(number % 2, &["y"]).status(), 0, "others are served");
     }
     for flood in floods {
         let (sent, _client) = flood.join().unwrap();

@@ -9,8 +9,8 @@ use fastrand::Rng;
 use crate::client::{Client, HEADER_LEN, encode_name, encode_string_id, join};
 use crate::launch::{broker_launcher, proc_status_kib, temp_dir};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
-    encode_topic_path, partition_selector,
+    ENCODED_CONSUMER, PollFrom, encode_batch, encode_create_topic, encode_group_creation,
+    encode_poll, encode_send, encode_topic_path, encoded_group_path, partition_selector,
 };
 
 const FRAMES_PER_CLIENT: usize = 25_000;
@@ -24,12 +24,11 @@ fn pick<T: Clone>(random: &mut Rng, all: &[T]) -> T {
 
 /// Returns valid requests to mutate, as operation, code and body.
 fn valid_operations_codes_and_bodies() -> Vec<(u8, u32, Vec<u8>)> {
-    let group = join([&encode_topic_path(), &encode_string_id("g")]);
+    let group = encoded_group_path();
     let ids = join([&[1, 4, 0, 0, 0, 0], &[1, 4, 0, 0, 0, 0]]);
     let options = join([&[2, 13, 0, 0, 0], b"enforce_fsync", &[3, 1, 0, 0, 0, 1]]);
     let offset = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
-    let named_topic =
-        join([&encode_string_id("s"), &4_u32.to_le_bytes(), &encode_name("t"), &options]);
+    let named_topic = encode_create_topic("s", 4, "t", &options);
     let mut all = vec![
         (128, 0, encode_name("s")),
         (129, 0, join([&encode_string_id("s"), &encode_name("s")])),
@@ -42,7 +41,7 @@ fn valid_operations_codes_and_bodies() -> Vec<(u8, u32, Vec<u8>)> {
         (136, 0, join([&ids, &1_u32.to_le_bytes()])),
         (137, 0, join([&ids, &1_u32.to_le_bytes()])),
         (138, 0, join([&ids, &0_u32.to_le_bytes(), &1_u32.to_le_bytes()])),
-        (139, 0, join([&encode_topic_path(), &encode_name("g")])),
+        (139, 0, encode_group_creation()),
         (140, 0, join([&ids, &[1, 4, 9, 0, 0, 0]])),
         (148, 0, group.clone()),
         (149, 0, group.clone()),
@@ -163,7 +162,7 @@ fn the_broker_survives_a_hundred_thousand_mutated_frames() {
     let process = broker_launcher(&directory).flags("--log-level error").start();
     let address = process.listen_address();
     let mut root = Client::connect_as_root(address);
-    create_test_topic(&mut root, 2, &[]);
+    root.create_test_topic(2, &[]);
     let before = proc_status_kib(&process, "VmRSS");
     std::thread::scope(|scope| {
         for seed in 1..=CLIENTS {

@@ -2,25 +2,19 @@
 
 use corelog_testkit::wait::until;
 
-use crate::client::{Client, PASSWORD, encode_name, encode_string_id, join};
+use crate::client::{Client, PASSWORD, join};
 use crate::messages::{
-    PollFrom, create_test_topic, encode_poll, encode_topic_path, parse_poll, partition_selector,
-    send,
+    PollFrom, encode_group_creation, encode_poll, encode_topic_path, encoded_group_path, parse_poll,
 };
 use crate::test_broker::TestBroker;
 
 /// The wire encoding of group `g` as a consumer.
 const ENCODED_GROUP_CONSUMER: &[u8] = &[2, 2, 1, b'g'];
 
-fn encoded_group_path() -> Vec<u8> {
-    join([&encode_topic_path(), &encode_string_id("g")])
-}
-
 fn start_broker_with_group(partitions: u32) -> (TestBroker, Client) {
     let broker = TestBroker::start();
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, partitions, &[]);
-    client.execute(139, &join([&encode_topic_path(), &encode_name("g")])).expect_ok();
+    let mut client = broker.log_in_with_topic(partitions, &[]);
+    client.execute(139, &encode_group_creation()).expect_ok();
     (broker, client)
 }
 
@@ -69,7 +63,7 @@ fn only_the_assigned_member_can_poll_and_commit_in_a_partition() {
     let (broker, mut a) = start_broker_with_group(2);
     let mut b = broker.log_in();
     for partition in [0, 1] {
-        send(&mut a, &partition_selector(partition), &["x", "y"]);
+        a.send_to(partition, &["x", "y"]);
     }
     a.execute(148, &encoded_group_path()).expect_ok();
     b.execute(148, &encoded_group_path()).expect_ok();
@@ -103,7 +97,7 @@ fn a_poll_without_a_partition_rotates_through_the_assigned_ones() {
     let (_broker, mut a) = start_broker_with_group(3);
     a.execute(148, &encoded_group_path()).expect_ok();
     for partition in [0, 2] {
-        send(&mut a, &partition_selector(partition), &["x"]);
+        a.send_to(partition, &["x"]);
     }
     let body = encode_poll(ENCODED_GROUP_CONSUMER, None, PollFrom::Next, 10, true);
     let mut seen: Vec<u32> = (0..2)
@@ -123,7 +117,7 @@ fn a_poll_without_a_partition_rotates_through_the_assigned_ones() {
 fn a_round_robin_poll_resumes_after_the_last_partition_checked() {
     let (_broker, mut a) = start_broker_with_group(100);
     a.execute(148, &encoded_group_path()).expect_ok();
-    send(&mut a, &partition_selector(99), &["x"]);
+    a.send_to(99, &["x"]);
     let body = encode_poll(ENCODED_GROUP_CONSUMER, None, PollFrom::Next, 10, true);
     assert!(parse_poll(&a.query(100, &body)).messages.is_empty());
     assert_eq!(parse_poll(&a.query(100, &body)).partition, 99);

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::client::{Client, PASSWORD, Reply, encode_name, encode_string_id, join};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, STREAM, create_test_topic, encode_batch, encode_poll, encode_send,
-    encode_topic_path, parse_poll, partition_selector, send,
+    ENCODED_CONSUMER, PollFrom, STREAM, encode_batch, encode_create_topic, encode_poll,
+    encode_send, encode_topic_path, encoded_group_path, partition_selector, poll_body, send_body,
 };
 use crate::test_broker::TestBroker;
 
@@ -50,8 +50,7 @@ fn an_invalid_login_gets_an_eviction_frame_with_the_matching_reason_code() {
 #[test]
 fn an_invalid_batch_is_refused_with_its_error_code() {
     let broker = TestBroker::start();
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &[]);
+    let mut client = broker.log_in_with_topic(1, &[]);
     let good = encode_batch(&["a", "b"]);
     let mut send = |messages: u32, batch: &[u8]| {
         client.execute(160, &encode_send(&partition_selector(0), messages, batch)).status()
@@ -71,16 +70,14 @@ fn an_invalid_batch_is_refused_with_its_error_code() {
     // Send a valid batch. The poll must return only its two messages, which shows that no refused
     // batch was stored.
     assert_eq!(send(2, &good), 0);
-    let all =
-        client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 10, false));
-    assert_eq!(parse_poll(&all).messages.len(), 2);
+
+    assert_eq!(client.poll(0, PollFrom::First, 10).messages.len(), 2);
 }
 
 #[test]
 fn invalid_requests_get_the_same_error_codes_as_from_apache_iggy() {
     let broker = TestBroker::start();
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &[]);
+    let mut client = broker.log_in_with_topic(1, &[]);
     let missing_topic = join([&encode_string_id(STREAM), &encode_string_id("nothing")]);
     let missing_stream = join([&encode_string_id("nothing"), &encode_string_id("nothing")]);
     assert_eq!(client.query(200, &encode_string_id("nothing")).body, b"");
@@ -88,25 +85,20 @@ fn invalid_requests_get_the_same_error_codes_as_from_apache_iggy() {
     assert_eq!(client.query(301, &encode_string_id("nothing")).body, [0; 4]);
     assert_eq!(client.query(600, &join([&missing_topic, &encode_string_id("g")])).status(), 2010);
     assert_eq!(client.query(601, &missing_stream).status(), 1009);
-    assert_eq!(client.query(600, &join([&encode_topic_path(), &encode_string_id("g")])).body, b"");
+    assert_eq!(client.query(600, &encoded_group_path()).body, b"");
     assert_eq!(client.execute(130, &encode_string_id("nothing")).body_error_code(), 1009);
     assert_eq!(client.execute(134, &missing_topic).body_error_code(), 2010);
     assert_eq!(client.execute(128, &encode_name(STREAM)).body_error_code(), 1012);
-    assert_eq!(
-        client
-            .execute(148, &join([&encode_topic_path(), &encode_string_id("g")]))
-            .body_error_code(),
-        5000
-    );
+    assert_eq!(client.execute(148, &encoded_group_path()).body_error_code(), 5000);
     let segments = join([&encode_topic_path(), &7_u32.to_le_bytes(), &1_u32.to_le_bytes()]);
     assert_eq!(client.execute(138, &segments).body_error_code(), 3007);
-    let poll = encode_poll(&ENCODED_CONSUMER, Some(7), PollFrom::First, 1, false);
+    let poll = poll_body(7, PollFrom::First, 1);
     assert_eq!(client.query(100, &poll).status(), 3007);
-    assert_eq!(send(&mut client, &partition_selector(7), &["x"]).status(), 20);
+    assert_eq!(client.send_to(7, &["x"]).status(), 20);
     // Invalid options and partition counts.
     let unknown = [&[2, 4, 0, 0, 0][..], b"what", &[3, 1, 0, 0, 0, 1]].concat();
     assert_eq!(client.execute(128, &join([&encode_name("s"), &unknown])).status(), 4041);
-    let many = join([&encode_string_id(STREAM), &1001_u32.to_le_bytes(), &encode_name("t")]);
+    let many = encode_create_topic(STREAM, 1001, "t", &[]);
     assert_eq!(client.execute(132, &many).status(), 2015);
     assert_eq!(
         client.execute(136, &join([&encode_topic_path(), &0_u32.to_le_bytes()])).status(),
@@ -120,7 +112,7 @@ fn invalid_requests_get_the_same_error_codes_as_from_apache_iggy() {
     for operation in [136, 137] {
         assert_eq!(client.execute(operation, &join([&missing_stream, &[0; 4]])).status(), 2015);
     }
-    let many = join([&encode_string_id("nothing"), &1001_u32.to_le_bytes(), &encode_name("t")]);
+    let many = encode_create_topic("nothing", 1001, "t", &[]);
     assert_eq!(client.execute(132, &many).status(), 2015);
     // An option that is unknown, immutable or of the wrong type is also reported in preference to a
     // missing stream or topic.
@@ -204,9 +196,8 @@ fn an_invalid_frame_closes_only_its_own_connection() {
 #[test]
 fn a_new_login_with_the_same_client_id_fences_the_old_connection() {
     let broker = TestBroker::start();
-    let mut new = broker.log_in();
-    create_test_topic(&mut new, 1, &[]);
-    send(&mut new, &partition_selector(0), &["a"]);
+    let mut new = broker.log_in_with_topic(1, &[]);
+    new.send_to(0, &["a"]);
     let path = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
     let store = join([&path, &[0; 8], &[1]]);
     let mut fenced = |request: &dyn Fn(&mut Client) -> Reply| {
@@ -219,23 +210,23 @@ fn a_new_login_with_the_same_client_id_fences_the_old_connection() {
         assert_eq!(old.query(201, &[]).status(), 40, "it has no login any more");
     };
     fenced(&|old| old.execute(128, &encode_name("s")));
-    fenced(&|old| send(old, &partition_selector(0), &["b"]));
+    fenced(&|old| old.send_to(0, &["b"]));
     fenced(&|old| old.execute(161, &store));
     fenced(&|old| {
         old.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Next, 1, true))
     });
     new.execute(128, &encode_name("s")).expect_ok();
     assert!(new.query(120, &path).body.is_empty(), "nothing was stored");
-    let all = new.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 10, false));
-    assert_eq!(parse_poll(&all).messages.len(), 1, "nothing was sent");
+
+    assert_eq!(new.poll(0, PollFrom::First, 10).messages.len(), 1, "nothing was sent");
 }
 
 #[test]
 fn frames_may_arrive_fragmented_or_coalesced() {
     let broker = TestBroker::start();
     let mut client: Client = broker.log_in();
-    create_test_topic(&mut client, 1, &[]);
-    let body = encode_send(&partition_selector(0), 1, &encode_batch(&["a"]));
+    client.create_test_topic(1, &[]);
+    let body = send_body(0, "a");
     let frame = client.encode_frame(160, 0, &body);
     for byte in frame.chunks(7) {
         client.send_raw(byte);

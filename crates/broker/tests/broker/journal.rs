@@ -10,11 +10,8 @@ use corelog_testkit::wait::{WAIT_TIMEOUT, until};
 use tempfile::TempDir;
 
 use crate::client::{Client, encode_name, encode_string_id, join};
-use crate::launch::{self, broker_launcher, launcher_without_args, log_in};
-use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, encode_poll, encode_topic_path,
-    options_block, parse_poll, partition_selector, send,
-};
+use crate::launch::{self, ExpectExit, broker_launcher, launcher_without_args, log_in};
+use crate::messages::{PollFrom, STREAM, TOPIC, encode_topic_path, parse_poll, poll_body};
 
 const JOURNAL_FLAGS: &str = "--journal --journal-bytes 1MiB";
 /// Partitions that get messages: enough for a shard to use its journal. Two more stay unused.
@@ -39,11 +36,9 @@ impl RunningBroker {
     /// partition.
     fn start_with_journaled_messages(data: &Path, messages_per_partition: u64) -> RunningBroker {
         let mut running = RunningBroker::start(data, JOURNAL_FLAGS);
-        create_test_topic(
-            &mut running.client,
-            PARTITIONS_WITH_MESSAGES + 2,
-            &options_block(&[("durability", "persisted")]),
-        );
+        running
+            .client
+            .create_test_topic(PARTITIONS_WITH_MESSAGES + 2, &[("durability", "persisted")]);
         running.send_through_journal(0..messages_per_partition);
         running
     }
@@ -60,11 +55,7 @@ impl RunningBroker {
     fn send_to_each_partition(&mut self, offsets: std::ops::Range<u64>) {
         for offset in offsets {
             for partition in 0..PARTITIONS_WITH_MESSAGES {
-                let reply = send(
-                    &mut self.client,
-                    &partition_selector(partition),
-                    &[&payload(partition, offset)],
-                );
+                let reply = self.client.send_to(partition, &[&payload(partition, offset)]);
                 assert_eq!(reply.status(), 0);
             }
         }
@@ -80,12 +71,7 @@ impl RunningBroker {
             std::thread::scope(|scope| {
                 for (partition, client) in (0..).zip(&mut clients) {
                     let text = payload(partition, offset);
-                    scope.spawn(move || {
-                        assert_eq!(
-                            send(client, &partition_selector(partition), &[&text]).status(),
-                            0
-                        )
-                    });
+                    scope.spawn(move || client.send_ok(partition, &[&text]));
                 }
             });
         }
@@ -95,13 +81,7 @@ impl RunningBroker {
     /// Checks that every used partition has exactly `expected_count` messages.
     fn assert_messages_per_partition(&mut self, expected_count: u64) {
         for partition in 0..PARTITIONS_WITH_MESSAGES {
-            let body = encode_poll(
-                &ENCODED_CONSUMER,
-                Some(partition),
-                PollFrom::First,
-                expected_count as u32 + 1,
-                false,
-            );
+            let body = poll_body(partition, PollFrom::First, expected_count as u32 + 1);
             let sent: Vec<_> = (0..expected_count).map(|at| (at, payload(partition, at))).collect();
             assert_eq!(parse_poll(&self.client.query(100, &body)).messages, sent);
         }
@@ -146,8 +126,7 @@ fn run_broker_command(data: &Path, args: &[&str]) -> String {
         .arg("--data")
         .arg(data)
         .args(args)
-        .run_to_exit()
-        .assert_success()
+        .expect_exit(0, "")
         .combined_output()
 }
 
@@ -200,7 +179,7 @@ fn acknowledged_messages_survive_kills_with_the_journal_on_and_off() {
 fn with_lazy_opening_a_missing_partition_directory_fails_readiness_before_any_request() {
     let (_dir, data) = temp_data_dir();
     let mut running = RunningBroker::start(&data, "");
-    create_test_topic(&mut running.client, PARTITIONS_WITH_MESSAGES + 1, &[]);
+    running.client.create_test_topic(PARTITIONS_WITH_MESSAGES + 1, &[]);
     running.send_to_each_partition(0..1);
     running.stop_and_get_log();
     fs::remove_dir_all(partition_dir(&data, PARTITIONS_WITH_MESSAGES)).unwrap();
@@ -234,14 +213,10 @@ fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
     running.http.await_metric_increase("corelog_broker_health_checks_total", 4);
     assert_eq!(running.http.metric("corelog_faults_total"), f64::from(PARTITIONS_WITH_MESSAGES));
     running.assert_messages_per_partition(3);
-    assert_eq!(send(&mut running.client, &partition_selector(0), &["refused"]).status(), 1);
-    assert_eq!(
-        send(&mut running.client, &partition_selector(PARTITIONS_WITH_MESSAGES), &["unaffected"])
-            .status(),
-        0
-    );
+    assert_eq!(running.client.send_to(0, &["refused"]).status(), 1);
+    running.client.send_ok(PARTITIONS_WITH_MESSAGES, &["unaffected"]);
     let accept = launcher_without_args().flags("losses --accept journal --yes --data").arg(&data);
-    let output = accept.run_to_exit().assert_success().stdout;
+    let output = accept.expect_exit(0, "").stdout;
     assert_eq!(
         output.matches("any from 3 on").count(),
         PARTITIONS_WITH_MESSAGES as usize,
@@ -267,13 +242,13 @@ fn accepting_the_loss_of_a_missing_journal_does_not_cover_a_damaged_one_found_la
     let accept = launcher_without_args().flags("losses --accept all --yes --data").arg(&data);
     fs::remove_file(&file).unwrap();
     let running = RunningBroker::start(&data, JOURNAL_FLAGS);
-    accept.run_to_exit().assert_success();
-    losses.run_to_exit().assert_code_and_output(0, "journal  accepted; restart");
+    accept.expect_exit(0, "");
+    losses.expect_exit(0, "journal  accepted; restart");
     fs::write(&file, vec![1; 1 << 20]).unwrap();
-    accept.run_to_exit().assert_code_and_output(1, "journal  files are back; restart");
+    accept.expect_exit(1, "journal  files are back; restart");
     drop(running);
-    losses.run_to_exit().assert_code_and_output(1, "head is damaged");
-    accept.run_to_exit().assert_success();
+    losses.expect_exit(1, "head is damaged");
+    accept.expect_exit(0, "");
     RunningBroker::start(&data, JOURNAL_FLAGS).send_to_each_partition(3..4);
 }
 
@@ -304,15 +279,7 @@ fn backups_hold_journaled_messages_and_unused_partitions() {
         assert!(!copy.join("journal").exists(), "{name}");
         let mut running = RunningBroker::start(&copy, "");
         running.assert_messages_per_partition(rounds);
-        assert_eq!(
-            send(
-                &mut running.client,
-                &partition_selector(PARTITIONS_WITH_MESSAGES + 1),
-                &["first"]
-            )
-            .status(),
-            0
-        );
+        running.client.send_ok(PARTITIONS_WITH_MESSAGES + 1, &["first"]);
         assert_eq!(
             sum_log_field(&running.stop_and_get_log(), "engine_opened", "not_clean"),
             0,
@@ -357,7 +324,7 @@ fn auto_mode_starts_a_journal_under_load_and_is_the_default_for_every_data_direc
     {
         let (_dir, data) = temp_data_dir();
         let mut running = RunningBroker::start(&data, first);
-        create_test_topic(&mut running.client, PARTITIONS_WITH_MESSAGES + 1, &options_block(&[]));
+        running.client.create_test_topic(PARTITIONS_WITH_MESSAGES + 1, &[]);
         running.send_to_each_partition(0..1);
         running.stop_and_get_log();
         RunningBroker::start(&data, "").stop_and_get_log();

@@ -9,8 +9,7 @@ use corelog_testkit::wait::until;
 
 use crate::client::{Client, PASSWORD};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
-    parse_poll, partition_selector, send,
+    PollFrom, encode_batch, encode_send, partition_selector, poll_body, send_body,
 };
 use crate::test_broker::TestBroker;
 
@@ -101,18 +100,13 @@ fn an_incomplete_frame_closes_its_connection_after_the_timeout() {
 #[test]
 fn a_client_that_does_not_read_its_replies_is_disconnected() {
     let broker = start_with_limits(|limits| limits.reply_timeout = SHORT_TIMEOUT);
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &[]);
+    let mut client = broker.log_in_with_topic(1, &[]);
     let payload = "x".repeat(1 << 20);
     for _ in 0..8 {
-        assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0);
+        client.send_ok(0, &[&payload]);
     }
     let mut slow = broker.log_in();
-    let poll = slow.encode_frame(
-        2,
-        100,
-        &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 8, false),
-    );
+    let poll = slow.encode_frame(2, 100, &poll_body(0, PollFrom::First, 8));
     let send_poll = || {
         assert_eq!(client.query(1, &[]).status(), 0, "others are served");
         slow.try_send_raw(&poll)
@@ -138,8 +132,7 @@ fn connections_beyond_the_limit_are_closed() {
 #[test]
 fn a_frame_above_the_size_limit_closes_its_connection() {
     let broker = start_with_limits(|limits| limits.frame_bytes = 100_000);
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &[]);
+    let mut client = broker.log_in_with_topic(1, &[]);
     let batch = encode_batch(&[&"x".repeat(90_000)]);
     assert_eq!(client.execute(160, &encode_send(&partition_selector(0), 1, &batch)).status(), 0);
     let frame = client.encode_frame(160, 0, &[7; 100_000]);
@@ -153,8 +146,7 @@ fn a_frame_above_the_size_limit_closes_its_connection() {
 fn large_frames_wait_for_memory_and_small_ones_do_not() {
     let broker =
         start_with_limits(|limits| (limits.frame_memory, limits.frame_timeout) = (1 << 20, HOUR));
-    let mut small = broker.log_in();
-    create_test_topic(&mut small, 1, &[]);
+    let mut small = broker.log_in_with_topic(1, &[]);
     let batch = encode_batch(&[&"x".repeat(900_000)]);
     let body = encode_send(&partition_selector(0), 1, &batch);
     let mut first = broker.log_in();
@@ -169,7 +161,7 @@ fn large_frames_wait_for_memory_and_small_ones_do_not() {
             second.receive().status()
         });
         for _ in 0..100 {
-            assert_eq!(send(&mut small, &partition_selector(0), &["y"]).status(), 0);
+            small.send_ok(0, &["y"]);
         }
         assert_eq!(sent.join().unwrap(), 0, "the waiting frame is served eventually");
     });
@@ -184,9 +176,8 @@ fn large_frames_wait_for_memory_and_small_ones_do_not() {
 fn partial_frames_of_many_clients_use_bounded_memory() {
     let broker =
         start_with_limits(|limits| (limits.frame_memory, limits.frame_timeout) = (1 << 20, HOUR));
-    let mut other = broker.log_in();
-    create_test_topic(&mut other, 1, &[]);
-    let body = encode_send(&partition_selector(0), 1, &encode_batch(&[&"x".repeat(60_000)]));
+    let mut other = broker.log_in_with_topic(1, &[]);
+    let body = send_body(0, &"x".repeat(60_000));
     let mut stalled: Vec<Client> = (0..4).map(|_| broker.log_in()).collect();
     for client in &mut stalled {
         let frame = client.encode_frame(160, 0, &body);
@@ -207,10 +198,10 @@ fn partial_frames_of_many_clients_use_bounded_memory() {
         let in_use = http.metric(FRAME_MEMORY_METRIC);
         assert!(in_use <= f64::from(256 << 10), "{in_use}");
         for _ in 0..100 {
-            assert_eq!(send(&mut other, &partition_selector(0), &["y"]).status(), 0);
+            other.send_ok(0, &["y"]);
         }
         let large = "z".repeat(200_000);
-        assert_eq!(send(&mut other, &partition_selector(0), &[&large]).status(), 0);
+        other.send_ok(0, &[&large]);
         assert_eq!(sent.join().unwrap(), 0, "the waiting frame is served eventually");
     });
     // The stalled connections that blocked the fifth frame were closed.
@@ -223,13 +214,12 @@ fn partial_frames_of_many_clients_use_bounded_memory() {
 fn replies_never_exceed_the_reply_memory_limit() {
     let broker =
         start_with_limits(|limits| (limits.reply_memory, limits.reply_timeout) = (1 << 20, HOUR));
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &[]);
+    let mut client = broker.log_in_with_topic(1, &[]);
     let payload = "x".repeat(100_000);
     for _ in 0..40 {
-        assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0);
+        client.send_ok(0, &[&payload]);
     }
-    let body = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 40, false);
+    let body = poll_body(0, PollFrom::First, 40);
     let mut slow: Vec<Client> = (0..8).map(|_| broker.log_in()).collect();
     for client in &mut slow {
         // More replies than the socket buffers hold.
@@ -267,13 +257,12 @@ fn an_address_with_too_many_failed_logins_is_throttled() {
 fn polls_wait_while_unread_replies_fill_the_reply_memory() {
     let broker =
         start_with_limits(|limits| (limits.reply_memory, limits.reply_timeout) = (1 << 20, HOUR));
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &[]);
+    let mut client = broker.log_in_with_topic(1, &[]);
     let payload = "x".repeat(1 << 20);
     for _ in 0..8 {
-        assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0);
+        client.send_ok(0, &[&payload]);
     }
-    let body = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 8, false);
+    let body = poll_body(0, PollFrom::First, 8);
     let mut slow: Vec<Client> = (0..2).map(|_| broker.log_in()).collect();
     for client in &mut slow {
         // More replies than the socket buffers hold.
@@ -284,10 +273,9 @@ fn polls_wait_while_unread_replies_fill_the_reply_memory() {
     // Other requests proceed. A poll succeeds eventually, because the stalled clients are
     // disconnected to free memory.
     for _ in 0..100 {
-        assert_eq!(send(&mut client, &partition_selector(0), &["y"]).status(), 0);
+        client.send_ok(0, &["y"]);
     }
-    let poll =
-        client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 1, false));
-    assert_eq!(parse_poll(&poll).messages.len(), 1);
+
+    assert_eq!(client.poll(0, PollFrom::First, 1).messages.len(), 1);
     broker.http().await_metric(SLOW_REPLY_DISCONNECTS_METRIC, |ended| ended >= 1.0);
 }

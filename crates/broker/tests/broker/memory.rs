@@ -11,8 +11,8 @@ use corelog_testkit::wait::until;
 use crate::client::Client;
 use crate::launch::{broker_launcher, log_in, proc_status_kib, temp_dir};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
-    parse_poll, partition_selector, send,
+    ENCODED_CONSUMER, PollFrom, encode_batch, encode_poll, encode_send, parse_poll,
+    partition_selector, poll_body,
 };
 use crate::test_broker::TestBroker;
 
@@ -51,8 +51,7 @@ fn run_load_and_check_peak_memory(flags: &str, clients: u32, batches: u64, bytes
     };
     let consume = &|mut client: Client, partition, mut offset| {
         while offset <= batches {
-            let body =
-                encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::Offset(offset), 3, false);
+            let body = poll_body(partition, PollFrom::Offset(offset), 3);
             let count = until("a message", || client.query(100, &body).body[12], |it| *it > 0);
             offset += u64::from(count);
         }
@@ -61,7 +60,7 @@ fn run_load_and_check_peak_memory(flags: &str, clients: u32, batches: u64, bytes
         let program = start_with_memory_limit(data.path(), flags);
         let address = program.listen_address();
         if is_first_run {
-            create_test_topic(&mut log_in(&program), clients, &[]);
+            log_in(&program).create_test_topic(clients, &[]);
         }
         let from = if is_first_run { 0 } else { batches - 1 };
         thread::scope(|scope| {
@@ -142,8 +141,8 @@ fn start_with_scarce_memory() -> TestBroker {
 #[test]
 fn a_client_stalled_in_a_large_request_is_disconnected_only_if_a_poll_needs_its_memory() {
     let mut broker = start_with_scarce_memory();
-    create_test_topic(&mut broker.log_in(), 1, &[]);
-    send(&mut broker.log_in(), &partition_selector(0), &[&"x".repeat(LARGE_MESSAGE_BYTES)]);
+    broker.log_in().create_test_topic(1, &[]);
+    broker.log_in().send_to(0, &[&"x".repeat(LARGE_MESSAGE_BYTES)]);
     broker.restart();
     let mut consumer = broker.log_in();
     let mut stalled = broker.log_in();
@@ -178,23 +177,17 @@ fn tiering_causes_a_memory_limit_warning_only_if_its_cache_is_too_large() {
 #[test]
 fn small_polls_are_served_while_a_large_poll_waits_for_memory() {
     let mut broker = start_with_scarce_memory();
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 3, &[]);
+    let mut client = broker.log_in_with_topic(3, &[]);
     for (partition, len) in [(0, 100_000); 40].into_iter().chain([(1, LARGE_MESSAGE_BYTES)]) {
-        assert_eq!(
-            send(&mut client, &partition_selector(partition), &[&"x".repeat(len)]).status(),
-            0
-        );
+        client.send_ok(partition, &[&"x".repeat(len)]);
     }
     drop(client);
     broker.restart();
     let [mut consumer, mut waiter, mut stalled] = [(); 3].map(|()| broker.log_in());
     let poll = |client: &mut Client, partition, offset| {
-        let body =
-            encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::Offset(offset), 100, false);
-        parse_poll(&client.query(100, &body)).messages.len()
+        client.poll(partition, PollFrom::Offset(offset), 100).messages.len()
     };
-    assert_eq!(send(&mut stalled, &partition_selector(2), &[&"x".repeat(3 << 20)]).status(), 0);
+    stalled.send_ok(2, &[&"x".repeat(3 << 20)]);
     assert_eq!(poll(&mut consumer, 2, 0), 1);
     assert_eq!([0; 4].map(|offset| poll(&mut consumer, 0, offset)), [10; 4]);
 

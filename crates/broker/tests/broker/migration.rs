@@ -4,10 +4,7 @@
 use std::io::Write;
 
 use crate::client::Client;
-use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
-    parse_poll, partition_selector, send,
-};
+use crate::messages::{PollFrom, poll_body, send_body};
 use crate::test_broker::TestBroker;
 
 const MIGRATIONS_METRIC: &str = "corelog_broker_connections_moved_total";
@@ -19,14 +16,12 @@ fn start_broker_with_topic(connections_per_shard: Option<usize>) -> (TestBroker,
         config.metrics = Some("127.0.0.1:0".parse().unwrap());
         config.clients.connections_per_shard = connections_per_shard;
     });
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 16, &[]);
+    let client = broker.log_in_with_topic(16, &[]);
     (broker, client)
 }
 
 fn send_enough_to_trigger_migration(client: &mut Client, partition: u32) {
-    (0..REQUESTS_TO_TRIGGER_MIGRATION)
-        .for_each(|_| assert_eq!(send(client, &partition_selector(partition), &["x"]).status(), 0));
+    (0..REQUESTS_TO_TRIGGER_MIGRATION).for_each(|_| client.send_ok(partition, &["x"]));
 }
 
 #[test]
@@ -36,13 +31,7 @@ fn pipelined_requests_keep_their_order_when_the_connection_migrates_between_shar
     let before = broker.http().metric(MIGRATIONS_METRIC);
     let count = 20 * REQUESTS_TO_TRIGGER_MIGRATION;
     let partition_of = |number: usize| (number / REQUESTS_TO_TRIGGER_MIGRATION % 2) as u32;
-    let body = |number: usize| {
-        encode_send(
-            &partition_selector(partition_of(number)),
-            1,
-            &encode_batch(&[&number.to_string()]),
-        )
-    };
+    let body = |number: usize| send_body(partition_of(number), &number.to_string());
     let frames: Vec<u8> =
         (0..count).flat_map(|number| client.encode_frame(160, 0, &body(number))).collect();
     let mut socket = client.socket();
@@ -51,8 +40,7 @@ fn pipelined_requests_keep_their_order_when_the_connection_migrates_between_shar
     sender.join().unwrap();
     broker.http().await_metric_value(MIGRATIONS_METRIC, before + 20.0);
     for partition in 0..2 {
-        let body = encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 10_000, false);
-        let stored = parse_poll(&client.query(100, &body)).messages.into_iter();
+        let stored = client.poll(partition, PollFrom::First, 10_000).messages.into_iter();
         let sent = (0..count).filter(|number| partition_of(*number) == partition);
         assert!(stored.map(|(_, text)| text).eq(sent.map(|number| number.to_string())));
     }
@@ -65,7 +53,7 @@ fn shutdown_closes_a_consumer_connection_that_has_migrated_to_another_shard() {
     let (mut broker, mut client) = start_broker_with_topic(None);
     send_enough_to_trigger_migration(&mut client, 0);
     let before = broker.http().metric(MIGRATIONS_METRIC);
-    let body = encode_poll(&ENCODED_CONSUMER, Some(1), PollFrom::First, 1, false);
+    let body = poll_body(1, PollFrom::First, 1);
     (0..REQUESTS_TO_TRIGGER_MIGRATION)
         .for_each(|_| assert_eq!(client.query(100, &body).status(), 0));
     broker.http().await_metric_value(MIGRATIONS_METRIC, before + 1.0);
@@ -76,12 +64,11 @@ fn shutdown_closes_a_consumer_connection_that_has_migrated_to_another_shard() {
 #[test]
 fn a_connection_that_keeps_polling_100_kb_migrates_to_the_partitions_shard() {
     let (broker, mut client) = start_broker_with_topic(None);
-    assert_eq!(send(&mut client, &partition_selector(1), &[&*"x".repeat(1000); 100]).status(), 0);
+    client.send_ok(1, &[&*"x".repeat(1000); 100]);
     send_enough_to_trigger_migration(&mut client, 0);
     let before = broker.http().metric(MIGRATIONS_METRIC);
-    let body = encode_poll(&ENCODED_CONSUMER, Some(1), PollFrom::First, 100, false);
     (0..REQUESTS_TO_TRIGGER_MIGRATION)
-        .for_each(|_| assert_eq!(parse_poll(&client.query(100, &body)).messages.len(), 100));
+        .for_each(|_| assert_eq!(client.poll(1, PollFrom::First, 100).messages.len(), 100));
     broker.http().await_metric_value(MIGRATIONS_METRIC, before + 1.0);
 }
 
@@ -89,9 +76,9 @@ fn a_connection_that_keeps_polling_100_kb_migrates_to_the_partitions_shard() {
 fn a_connection_that_migrates_during_a_stop_gets_its_reply_and_closes_cleanly() {
     let (mut broker, mut client) = start_broker_with_topic(None);
     send_enough_to_trigger_migration(&mut client, 0);
-    (0..62).for_each(|_| assert_eq!(send(&mut client, &partition_selector(1), &["x"]).status(), 0));
+    (0..62).for_each(|_| client.send_ok(1, &["x"]));
     // Begin the request that triggers the migration before the previous request gets its reply.
-    let body = encode_send(&partition_selector(1), 1, &encode_batch(&["x"]));
+    let body = send_body(1, "x");
     let frames = [client.encode_frame(160, 0, &body), client.encode_frame(160, 0, &body)].concat();
     let (begun, rest) = frames.split_at(frames.len() - 1);
     client.send_raw(begun);
@@ -109,8 +96,7 @@ fn a_connection_that_migrates_during_a_stop_gets_its_reply_and_closes_cleanly() 
     broker.http().await_metric_value(MIGRATIONS_METRIC, before + 1.0);
     drop(client);
     broker.restart();
-    let body = encode_poll(&ENCODED_CONSUMER, Some(1), PollFrom::First, 100, false);
-    assert_eq!(parse_poll(&broker.log_in().query(100, &body)).messages.len(), 64);
+    assert_eq!(broker.log_in().poll(1, PollFrom::First, 100).messages.len(), 64);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::client::{encode_name, encode_string_id, join};
-use crate::messages::{ENCODED_CONSUMER, PollFrom, encode_batch};
+use crate::messages::{PollFrom, encode_batch, encode_create_topic, encode_topic_path, poll_body};
 use crate::test_broker::TestBroker;
 
 /// Collects the path of every file and directory below `dir`.
@@ -42,7 +42,7 @@ fn client_supplied_names_are_stored_verbatim_and_never_used_as_file_paths() {
     let mut client = broker.log_in();
     for text in names {
         client.execute(128, &encode_name(text)).expect_ok();
-        let topic = join([&encode_string_id(text), &1_u32.to_le_bytes(), &encode_name(text)]);
+        let topic = encode_create_topic(text, 1, text, &[]);
         client.execute(132, &topic).expect_ok();
         client
             .execute(
@@ -78,9 +78,8 @@ fn client_supplied_names_are_stored_verbatim_and_never_used_as_file_paths() {
         let found = client.query(200, &encode_string_id(text)).body;
         assert_eq!(found[32], text.len() as u8, "{text:?}");
         assert_eq!(&found[33..33 + text.len()], text.as_bytes());
-        let mut poll =
-            crate::messages::encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 1, false);
-        let topic = crate::messages::encode_topic_path();
+        let mut poll = poll_body(0, PollFrom::First, 1);
+        let topic = encode_topic_path();
         let at = poll.windows(topic.len()).position(|window| window == topic).unwrap();
         poll.splice(at..at + topic.len(), join([&encode_string_id(text), &encode_string_id(text)]));
         assert_eq!(client.query(100, &poll).body[12..16], 1_u32.to_le_bytes(), "{text:?}");

@@ -10,11 +10,12 @@ use redb::{ReadableDatabase, ReadableTableMetadata, TableDefinition};
 
 use crate::client::{Client, encode_name, encode_string_id, join};
 use crate::launch::{
-    PASSWORD_VARIABLE, broker_launcher, launcher_without_args, log_in, temp_dir, unique_address,
+    ExpectExit, PASSWORD_VARIABLE, broker_launcher, launcher_without_args, log_in, temp_dir,
+    unique_address,
 };
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, encode_poll, encode_topic_path,
-    options_block, parse_poll, partition_selector, send,
+    DURABLE_1_MIB_SEGMENTS, ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, encode_poll,
+    encode_topic_path, options_block, parse_poll, poll_body,
 };
 use crate::test_broker::TestBroker;
 
@@ -24,7 +25,7 @@ const CONSUMER_LAG_METRIC: &str = "corelog_broker_consumer_lag_messages";
 /// Sends 40 messages, of which 11 fill a segment of 1 MiB.
 fn send_forty_large_messages(client: &mut Client) {
     for _ in 0..40 {
-        assert_eq!(send(client, &partition_selector(0), &[&".".repeat(100_000)]).status(), 0);
+        client.send_ok(0, &[&".".repeat(100_000)]);
     }
 }
 
@@ -53,7 +54,7 @@ fn poll_offsets_and_final_status(broker: &TestBroker, consumer: &str) -> (Vec<u6
 fn polls_fail_at_damaged_or_missing_messages_unless_repaired_or_skip_damage_is_set() {
     for lost in [13..14, 21..22, 11..22, 0..11] {
         let mut broker = TestBroker::start();
-        create_test_topic(&mut broker.log_in(), 1, &options_block(&[("segment_size", "1MiB")]));
+        broker.log_in().create_test_topic(1, &[("segment_size", "1MiB")]);
         send_forty_large_messages(&mut broker.log_in());
         broker.restart_with(|config| {
             let log = config.data.join(format!("{PARTITION_DIR}/{:020}.log", lost.start / 11 * 11));
@@ -79,8 +80,8 @@ fn polls_fail_at_damaged_or_missing_messages_unless_repaired_or_skip_damage_is_s
 
 #[test]
 fn an_unavailable_partition_fails_polls_and_readiness() {
-    let mut broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
-    create_test_topic(&mut broker.log_in(), 1, &[]);
+    let mut broker = TestBroker::start_with_metrics();
+    broker.log_in().create_test_topic(1, &[]);
     assert_eq!(broker.http().await_status_and_body("/ready", 200, ""), "ready\n");
     broker.restart_with(|config| fs::remove_dir_all(config.data.join(PARTITION_DIR)).unwrap());
     broker.http().await_status_and_body("/ready", 503, PARTITION_DIR);
@@ -90,19 +91,15 @@ fn an_unavailable_partition_fails_polls_and_readiness() {
 /// Creates a topic, lets `consumer` read one message, and then fills the topic beyond its size
 /// limit.
 fn overfill_topic_with_stalled_consumer(client: &mut Client, consumer: &[u8]) {
-    create_test_topic(
-        client,
-        1,
-        &options_block(&[("segment_size", "1MiB"), ("max_topic_size", "1MiB")]),
-    );
-    send(client, &partition_selector(0), &["first"]);
+    client.create_test_topic(1, &[("segment_size", "1MiB"), ("max_topic_size", "1MiB")]);
+    client.send_to(0, &["first"]);
     parse_poll(&client.query(100, &encode_poll(consumer, Some(0), PollFrom::Next, 1, true)));
     send_forty_large_messages(client);
 }
 
 #[test]
 fn an_abandoned_consumer_shows_in_metrics_and_retention_can_ignore_it() {
-    let mut broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
+    let mut broker = TestBroker::start_with_metrics();
     overfill_topic_with_stalled_consumer(&mut broker.log_in(), &ENCODED_CONSUMER);
     broker.http().await_metric_value("corelog_broker_retention_held_bytes", 2_206_997.0);
     broker.http().await_metric_value(
@@ -111,13 +108,13 @@ fn an_abandoned_consumer_shows_in_metrics_and_retention_can_ignore_it() {
     );
     broker.restart_with(|config| config.retention_ignores_consumers = true);
     let mut client = broker.log_in();
-    let next = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Next, 1, false);
+    let next = poll_body(0, PollFrom::Next, 1);
     until("deleted", || parse_poll(&client.query(100, &next)).messages[0].0, |first| *first == 23);
 }
 
 #[test]
 fn deleting_a_stream_removes_its_consumer_lag_metrics() {
-    let broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
+    let broker = TestBroker::start_with_metrics();
     let mut client = broker.log_in();
     overfill_topic_with_stalled_consumer(&mut client, &ENCODED_CONSUMER);
     broker.http().await_metric(CONSUMER_LAG_METRIC, |lag| lag > 0.0);
@@ -145,8 +142,7 @@ fn consumers_that_block_segment_deletion_are_named_in_the_log() {
     let data = temp_dir();
     let program = broker_launcher(&data).start();
     let mut client = log_in(&program);
-    let options = options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]);
-    create_test_topic(&mut client, 1, &options);
+    client.create_test_topic(1, DURABLE_1_MIB_SEGMENTS);
     send_forty_large_messages(&mut client);
     for (consumer, offset) in [("forgotten", 0), ("straggler", 20), ("finished", 21)] {
         let consumer = join([&[1], &encode_string_id(consumer)]);
@@ -193,11 +189,10 @@ fn a_refused_topic_option_is_logged_with_its_remedy() {
 
 #[test]
 fn group_lag_includes_partitions_without_a_stored_offset() {
-    let broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 3, &[]);
+    let broker = TestBroker::start_with_metrics();
+    let mut client = broker.log_in_with_topic(3, &[]);
     for (partition, count) in [(0, 5), (1, 40), (2, 60)] {
-        send(&mut client, &partition_selector(partition), &vec!["x"; count]).expect_ok();
+        client.send_to(partition, &vec!["x"; count]).expect_ok();
     }
     // In the second iteration there are more per-partition lag metrics than a shard exports. A
     // group's total lag must still include the partitions whose metrics are omitted.
@@ -236,8 +231,7 @@ fn help_wraps_to_the_terminal() {
         let help = launcher_without_args()
             .arg(flag)
             .env("COLUMNS", columns.to_string())
-            .run_to_exit()
-            .assert_success()
+            .expect_exit(0, "")
             .stdout;
         assert_eq!(help.lines().find(|line| line.len() > columns.min(100)), None);
     }
@@ -264,9 +258,9 @@ fn a_thousand_partitions_work_under_a_low_open_file_limit() {
     let launcher = launcher.env(PASSWORD_VARIABLE, "iggy");
     let program = launcher.with_shell_setup("ulimit -n 1024 && ulimit -Sn 256").start();
     let mut client = log_in(&program);
-    create_test_topic(&mut client, 1000, &[]);
+    client.create_test_topic(1000, &[]);
     for partition in 0..1000 {
-        assert_eq!(send(&mut client, &partition_selector(partition), &["x"]).status(), 0);
+        client.send_ok(partition, &["x"]);
     }
     let log = program.terminate();
     // Ignore `io_slow` warnings, which depend on the machine's load and not on the limits.
@@ -277,7 +271,7 @@ fn a_thousand_partitions_work_under_a_low_open_file_limit() {
 
 #[test]
 fn no_extreme_value_of_any_option_panics() {
-    let help = launcher_without_args().arg("--help").run_to_exit().assert_success().stdout;
+    let help = launcher_without_args().arg("--help").expect_exit(0, "").stdout;
     let mut served = 0;
     for (flag, kind) in help.lines().filter_map(|line| line.trim().split_once(' ')) {
         let values: &[&str] = match kind {
@@ -289,8 +283,8 @@ fn no_extreme_value_of_any_option_panics() {
             let data = temp_dir();
             let exit = broker_launcher(&data).args([flag, value]).try_start().map(|program| {
                 let mut client = log_in(&program);
-                create_test_topic(&mut client, 1, &[]);
-                send(&mut client, &partition_selector(0), &[&".".repeat(100_000)]);
+                client.create_test_topic(1, &[]);
+                client.send_to(0, &[&".".repeat(100_000)]);
                 client
                     .query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Next, 1, true));
                 program.signal(Signal::TERM);
@@ -315,8 +309,8 @@ fn copy_dir(from: &Path, to: &Path) {
 fn start_broker_with_one_message(data: &Path) -> (Process, Client) {
     let program = broker_launcher(data).start();
     let mut client = log_in(&program);
-    create_test_topic(&mut client, 1, &options_block(&[("durability", "persisted")]));
-    assert_eq!(send(&mut client, &partition_selector(0), &["x"]).status(), 0);
+    client.create_test_topic(1, &[("durability", "persisted")]);
+    client.send_ok(0, &["x"]);
     (program, client)
 }
 
@@ -412,21 +406,16 @@ fn a_catalog_rebuild_reports_renamed_streams_and_missing_directories() {
 
 #[test]
 fn the_broker_stays_unready_for_as_long_as_it_cannot_create_a_segment() {
-    let broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
+    let broker = TestBroker::start_with_metrics();
     let http = broker.http();
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &options_block(&[("segment_size", "1MiB")]));
+    let mut client = broker.log_in_with_topic(1, &[("segment_size", "1MiB")]);
     // A directory with the second segment's name blocks its creation. Unlike a change of
     // permissions, this also works for root.
     let partition = broker.directory().join("data").join(PARTITION_DIR);
     let obstacle = partition.join(format!("{:020}.log", 11));
     fs::create_dir(&obstacle).unwrap();
     let large = ".".repeat(100_000);
-    until(
-        "a refusal",
-        || send(&mut client, &partition_selector(0), &[&large]).status(),
-        |status| *status != 0,
-    );
+    until("a refusal", || client.send_to(0, &[&large]).status(), |status| *status != 0);
     // A refused append alone makes `/ready` fail for three seconds. Wait for four health checks,
     // which are a second apart, to show that it keeps failing while the segment cannot be created.
     http.await_metric_increase("corelog_broker_health_checks_total", 4);
@@ -434,5 +423,5 @@ fn the_broker_stays_unready_for_as_long_as_it_cannot_create_a_segment() {
     assert!(why.contains(PARTITION_DIR), "{why}");
     fs::remove_dir(obstacle).unwrap();
     http.await_status_and_body("/ready", 200, "");
-    assert_eq!(send(&mut client, &partition_selector(0), &["last"]).status(), 0);
+    client.send_ok(0, &["last"]);
 }

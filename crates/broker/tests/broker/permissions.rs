@@ -7,8 +7,8 @@ use crate::accounts::{
 };
 use crate::client::{Client, Reply, encode_name, encode_string_id, join};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, encode_batch, encode_poll,
-    encode_send, encode_topic_path, partition_selector, send,
+    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, encode_create_topic, encode_group_creation,
+    encode_poll, encode_topic_path, encoded_group_path, send_body,
 };
 use crate::test_broker::TestBroker;
 
@@ -35,7 +35,7 @@ fn commands_with_permitting_flags(round: usize) -> Vec<(Result<u8, u32>, Vec<u8>
     let manage_topic = format!("{FLAGS_TO_CREATE_TOPIC} t.manage_topic");
     let send = format!("{manage_topic} send s.send t.send");
     let stream = encode_string_id(STREAM);
-    let group = join([&encode_topic_path(), &encode_string_id("g")]);
+    let group = encoded_group_path();
     let offset = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
     let one = 1_u32.to_le_bytes();
     let new = format!("new-{round}");
@@ -83,7 +83,7 @@ fn commands_with_permitting_flags(round: usize) -> Vec<(Result<u8, u32>, Vec<u8>
         (Ok(161), join([&offset, &[0; 8], &[1]]), &poll),
         (Err(120), offset.clone(), &poll),
         (Ok(162), join([&offset, &[1]]), &poll),
-        (Ok(160), encode_send(&partition_selector(0), 1, &encode_batch(&["x"])), &send),
+        (Ok(160), send_body(0, "x"), &send),
         (Err(102), join([&encode_topic_path(), &[0; 5]]), &send),
         (Ok(132), join([&stream, &one, &encode_name(&new)]), FLAGS_TO_CREATE_TOPIC),
         (Ok(133), join([&encode_topic_path(), &encode_name(TOPIC)]), &manage_topic),
@@ -118,9 +118,9 @@ fn send_and_get_error_code(
 /// Creates the stream, the topic and a group anew, and returns the stream's id.
 fn recreate_stream_and_get_id(root: &mut Client) -> u32 {
     root.execute(130, &encode_string_id(STREAM));
-    create_test_topic(root, 1, &[]);
-    root.execute(139, &join([&encode_topic_path(), &encode_name("g")])).expect_ok();
-    assert_eq!(send(root, &partition_selector(0), &["first"]).status(), 0);
+    root.create_test_topic(1, &[]);
+    root.execute(139, &encode_group_creation()).expect_ok();
+    root.send_ok(0, &["first"]);
     u32::from_le_bytes(root.query(200, &encode_string_id(STREAM)).body[..4].try_into().unwrap())
 }
 
@@ -179,10 +179,8 @@ fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
     };
     assert_eq!(recreate_stream_and_get_id(&mut root), 0);
     root.execute(128, &encode_name("other")).expect_ok();
-    root.execute(132, &join([&encode_string_id("other"), &[1, 0, 0, 0], &encode_name(TOPIC)]))
-        .expect_ok();
-    root.execute(132, &join([&encode_string_id(STREAM), &[1, 0, 0, 0], &encode_name("other")]))
-        .expect_ok();
+    root.execute(132, &encode_create_topic("other", 1, TOPIC, &[])).expect_ok();
+    root.execute(132, &encode_create_topic(STREAM, 1, "other", &[])).expect_ok();
     set_permissions(&mut root, "alice", &encode_permissions(&all, 1, 0));
     assert_all_denied(&mut alice, "another stream");
     set_permissions(
@@ -198,8 +196,7 @@ fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
         &encode_permissions(&accounts::TOPIC_PERMISSION_NAMES, 0, 0),
     );
     root.execute(134, &encode_topic_path()).expect_ok();
-    root.execute(132, &join([&encode_string_id(STREAM), &[1, 0, 0, 0], &encode_name(TOPIC)]))
-        .expect_ok();
+    root.execute(132, &encode_create_topic(STREAM, 1, TOPIC, &[])).expect_ok();
     assert_all_denied(&mut alice, "the topic's successor");
 
     set_permissions(&mut root, "alice", &encode_permissions(&all, 0, 0));
@@ -208,10 +205,7 @@ fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
     let mut root = broker.log_in();
     let mut alice = accounts::log_in_as(&broker, &["alice", USER_PASSWORD]);
     assert_eq!(permissions_of(&mut root, "alice"), encode_permissions(&all, 0, 0));
-    assert_eq!(
-        send(&mut alice, &partition_selector(0), &["after a purge and a restart"]).status(),
-        0
-    );
+    alice.send_ok(0, &["after a purge and a restart"]);
     assert_eq!(recreate_stream_and_get_id(&mut root), 0);
     assert_all_denied(&mut alice, "the stream's successor");
     assert_eq!(
@@ -249,7 +243,7 @@ fn revoking_access_applies_to_open_connections_and_removes_them_from_consumer_gr
     let broker = TestBroker::start();
     let mut root = broker.log_in();
     recreate_stream_and_get_id(&mut root);
-    let group = join([&encode_topic_path(), &encode_string_id("g")]);
+    let group = encoded_group_path();
     type RevokeAccessFn = fn(&mut Client, &str);
     let ways: [(&str, RevokeAccessFn); 3] = [
         ("restricted", |root, user| set_permissions(root, user, &[0])),
@@ -272,7 +266,7 @@ fn revoking_access_applies_to_open_connections_and_removes_them_from_consumer_gr
         let mut clients: Vec<Client> = others.chain([first]).collect();
         for client in &mut clients {
             client.execute(148, &group).expect_ok();
-            assert_eq!(send(client, &partition_selector(0), &["before"]).status(), 0);
+            client.send_ok(0, &["before"]);
         }
         root.execute(146, &join([&encode_name(user), &[0; 8]])).expect_ok();
         assert_eq!(clients[0].query(1, &[]).status(), 0);
@@ -280,7 +274,7 @@ fn revoking_access_applies_to_open_connections_and_removes_them_from_consumer_gr
         revoke(&mut root, user);
         assert_eq!(clients[0].query(1, &[]).status(), 0, "a heartbeat is enough");
         for client in &mut clients[1..] {
-            assert_eq!(send(client, &partition_selector(0), &["after"]).status(), 41, "{user}");
+            assert_eq!(client.send_to(0, &["after"]).status(), 41, "{user}");
         }
         assert_eq!(root.query(600, &group).body[8], 0, "{user}: members");
     }
@@ -295,7 +289,7 @@ fn a_user_cannot_fence_another_by_using_its_client_id() {
     for victim in [&mut root, &mut alice] {
         let mut bob = broker.connect();
         bob.id = victim.id;
-        bob.log_in_with("1.0", &["bob", USER_PASSWORD]).expect_ok();
+        bob.log_in_as(&["bob", USER_PASSWORD]).expect_ok();
         assert_eq!(victim.query(20, &[]).frame_kind(), 8);
     }
 }
@@ -309,9 +303,7 @@ fn a_queued_deletion_does_not_apply_to_a_new_topic_with_the_same_id() {
     let [mut root, mut slow, mut deleter, mut creator] = [(); 4].map(|()| broker.log_in());
     recreate_stream_and_get_id(&mut root);
     set_permissions(&mut root, "alice", &encode_permissions(&["t.manage_topic"], 0, 0));
-    let new = |partitions: u32, topic| {
-        join([&encode_string_id(STREAM), &partitions.to_le_bytes(), &encode_name(topic)])
-    };
+    let new = |partitions: u32, topic| encode_create_topic(STREAM, partitions, topic, &[]);
     let mut requests = [
         (&mut slow, 132, new(200, "slow")),
         (&mut deleter, 134, encode_topic_path()),

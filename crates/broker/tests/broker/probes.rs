@@ -8,7 +8,6 @@ use corelog_testkit::wait::until;
 use rustix::fs::{CWD, Mode, mkfifoat};
 
 use crate::launch::{broker_launcher, log_in, temp_dir, unique_address};
-use crate::messages::{create_test_topic, partition_selector, send};
 use crate::test_broker::TestBroker;
 
 const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
@@ -17,7 +16,7 @@ const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 fn a_starting_broker_is_healthy_and_reports_its_progress() {
     let data = temp_dir();
     let program = broker_launcher(&data).start();
-    create_test_topic(&mut log_in(&program), 3, &[]);
+    log_in(&program).create_test_topic(3, &[]);
     program.terminate();
     // Make the users file a named pipe. The broker blocks when it opens the pipe, which stalls its
     // startup.
@@ -34,20 +33,20 @@ fn a_starting_broker_is_healthy_and_reports_its_progress() {
 
 #[test]
 fn a_lost_partition_fails_only_the_ready_probe() {
-    let mut broker = TestBroker::start_with(|config| config.metrics = "127.0.0.1:0".parse().ok());
-    create_test_topic(&mut broker.log_in(), 2, &[]);
+    let mut broker = TestBroker::start_with_metrics();
+    broker.log_in().create_test_topic(2, &[]);
     broker.restart_with(|config| fs::remove_dir_all(config.data.join(PARTITION_DIR)).unwrap());
     let http = broker.http();
     let probes = || ["/health", "/serving", "/leader", "/ready"].map(|it| http.get(it).0);
     assert_eq!(probes(), [200, 200, 200, 503]);
-    assert_eq!(send(&mut broker.log_in(), &partition_selector(1), &["served"]).status(), 0);
+    broker.log_in().send_ok(1, &["served"]);
     broker.begin_shutdown();
     assert_eq!(probes(), [503; 4]);
 }
 
 #[test]
 fn a_head_request_gets_the_head_of_the_response_to_a_get() {
-    let broker = TestBroker::start_with(|config| config.metrics = "127.0.0.1:0".parse().ok());
+    let broker = TestBroker::start_with_metrics();
     for path in ["/health", "/ready", "/serving", "/leader", "/options/topic", "/missing"] {
         let [head, get] = ["HEAD", "GET"].map(|method| {
             broker.http().send_raw_request(&format!("{method} {path} HTTP/1.1\r\n\r\n")).unwrap()

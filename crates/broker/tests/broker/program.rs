@@ -10,10 +10,7 @@ use crate::client::{Client, encode_name};
 use crate::launch::{
     PASSWORD_VARIABLE, broker_launcher, log_in, open_descriptor_count, proc_status_kib, temp_dir,
 };
-use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, parse_poll, partition_selector,
-    send,
-};
+use crate::messages::PollFrom;
 
 #[test]
 fn a_clean_shutdown_keeps_all_messages() {
@@ -21,16 +18,14 @@ fn a_clean_shutdown_keeps_all_messages() {
     let start = || broker_launcher(&directory).start();
     let process = start();
     let mut client = log_in(&process);
-    create_test_topic(&mut client, 1, &[]);
+    client.create_test_topic(1, &[]);
     for number in 0..100 {
-        assert_eq!(send(&mut client, &partition_selector(0), &[&number.to_string()]).status(), 0);
+        client.send_ok(0, &[&number.to_string()]);
     }
     process.terminate();
     let process = start();
     let mut client = log_in(&process);
-    let all = parse_poll(
-        &client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 1000, false)),
-    );
+    let all = client.poll(0, PollFrom::First, 1000);
     assert_eq!((all.messages.len(), all.last_offset), (100, 99));
     process.terminate();
 }
@@ -207,6 +202,6 @@ fn connections_leave_descriptors_for_the_engine() {
     let mut late = Client::connect(address);
     let ended = late.try_receive().unwrap_err().kind();
     assert_ne!(ended, std::io::ErrorKind::WouldBlock, "the connection was accepted");
-    create_test_topic(&mut clients[0], 8, &[]);
-    assert_eq!(send(&mut clients[0], &partition_selector(7), &["x"]).status(), 0);
+    clients[0].create_test_topic(8, &[]);
+    assert_eq!(clients[0].send_to(7, &["x"]).status(), 0);
 }

@@ -9,16 +9,14 @@ use corelog_testkit::terminal::{ERASE_LINE, Terminal};
 use corelog_testkit::wait::until;
 use rustix::termios::{Action, tcflow};
 
-use crate::launch::{broker_launcher, launcher_without_args, log_in, temp_dir};
-use crate::messages::{create_test_topic, options_block, partition_selector, send};
+use crate::launch::{ExpectExit, broker_launcher, launcher_without_args, log_in, temp_dir};
 
 /// Sends 3 MB to a new topic.
 fn fill(broker: &Process, segment_size: &str) {
     let mut client = log_in(broker);
-    let options = options_block(&[("durability", "persisted"), ("segment_size", segment_size)]);
-    create_test_topic(&mut client, 1, &options);
+    client.create_test_topic(1, &[("durability", "persisted"), ("segment_size", segment_size)]);
     for _ in 0..6 {
-        assert_eq!(send(&mut client, &partition_selector(0), &[&"x".repeat(500_000)]).status(), 0);
+        client.send_ok(0, &[&"x".repeat(500_000)]);
     }
 }
 
@@ -65,7 +63,7 @@ fn a_scrub_shows_its_progress_within_a_segment_and_advice_that_lifts_its_limit()
     assert_eq!(lasting_text(terminal), format!("{stopped}\r\n"));
 
     let _broker = launcher.flags(advised_flags).start();
-    command("scrub", dir.path()).run_to_exit().assert_code_and_output(0, "scrub complete");
+    command("scrub", dir.path()).expect_exit(0, "scrub complete");
 }
 
 #[test]

@@ -2,8 +2,7 @@
 
 use crate::client::{Client, PASSWORD, Reply, join};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
-    encode_topic_path, parse_poll, partition_selector,
+    ENCODED_CONSUMER, PollFrom, encode_batch, encode_send, encode_topic_path, send_body,
 };
 use crate::test_broker::TestBroker;
 
@@ -13,16 +12,14 @@ fn log_in_with_sdk_version(broker: &TestBroker, sdk_version: &str) -> Client {
     client
 }
 
-fn execute_with_request_number(
-    client: &mut Client,
-    number: u64,
-    operation: u8,
-    body: &[u8],
-) -> Reply {
-    client.request_number = number;
-    let reply = client.execute(operation, body);
-    assert_eq!(reply.status(), 0);
-    reply
+impl Client {
+    /// Executes a request with this number, which must succeed.
+    fn execute_as(&mut self, number: u64, operation: u8, body: &[u8]) -> Reply {
+        self.request_number = number;
+        let reply = self.execute(operation, body);
+        assert_eq!(reply.status(), 0);
+        reply
+    }
 }
 
 fn round_robin_send_body(text: &str) -> Vec<u8> {
@@ -30,34 +27,28 @@ fn round_robin_send_body(text: &str) -> Vec<u8> {
 }
 
 fn stored_message_count(client: &mut Client, partition: u32) -> usize {
-    let all = encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 1000, false);
-    parse_poll(&client.query(100, &all)).messages.len()
+    client.poll(partition, PollFrom::First, 1000).messages.len()
 }
 
 #[test]
 fn a_send_that_sdk_0_11_retries_with_the_same_request_number_is_stored_once() {
     let broker = TestBroker::start();
-    create_test_topic(&mut broker.log_in(), 2, &[]);
+    broker.log_in().create_test_topic(2, &[]);
     let mut client = log_in_with_sdk_version(&broker, "0.11.0");
     let same = round_robin_send_body("same");
     for number in 1..=100 {
-        assert!(!execute_with_request_number(&mut client, 2 * number, 160, &same).body.is_empty());
-        assert!(execute_with_request_number(&mut client, 2 * number, 160, &same).body.is_empty());
+        assert!(!client.execute_as(2 * number, 160, &same).body.is_empty());
+        assert!(client.execute_as(2 * number, 160, &same).body.is_empty());
     }
-    assert!(
-        execute_with_request_number(&mut client, 138, 160, &same).body.is_empty(),
-        "32 are remembered"
-    );
+    assert!(client.execute_as(138, 160, &same).body.is_empty(), "32 are remembered");
     assert_eq!([0, 1].map(|partition| stored_message_count(&mut client, partition)), [50, 50]);
     assert!(
-        !execute_with_request_number(&mut client, 2, 160, &round_robin_send_body("other"))
-            .body
-            .is_empty(),
+        !client.execute_as(2, 160, &round_robin_send_body("other")).body.is_empty(),
         "a different body is not a retry"
     );
     client.log_in_with("0.11.0", &["iggy", PASSWORD]).expect_ok();
     assert!(
-        !execute_with_request_number(&mut client, 200, 160, &same).body.is_empty(),
+        !client.execute_as(200, 160, &same).body.is_empty(),
         "a login resets the request numbers"
     );
 }
@@ -66,36 +57,34 @@ fn a_send_that_sdk_0_11_retries_with_the_same_request_number_is_stored_once() {
 fn a_refused_send_is_applied_when_it_is_repeated() {
     let broker = TestBroker::start();
     let mut client = log_in_with_sdk_version(&broker, "0.11.0");
-    let body = encode_send(&partition_selector(0), 1, &encode_batch(&["x"]));
+    let body = send_body(0, "x");
     assert_eq!(client.execute(160, &body).status(), 20);
-    create_test_topic(&mut broker.log_in(), 1, &[]);
-    execute_with_request_number(&mut client, 1, 160, &body);
+    broker.log_in().create_test_topic(1, &[]);
+    client.execute_as(1, 160, &body);
     assert_eq!(stored_message_count(&mut client, 0), 1);
 }
 
 #[test]
 fn a_repeated_offset_write_does_not_undo_a_later_one() {
     let broker = TestBroker::start();
-    create_test_topic(&mut broker.log_in(), 1, &[]);
+    broker.log_in().create_test_topic(1, &[]);
     let mut client = log_in_with_sdk_version(&broker, "0.11.0");
-    (1..=3).for_each(|number| {
-        drop(execute_with_request_number(&mut client, number, 160, &round_robin_send_body("x")))
-    });
+    (1..=3).for_each(|number| drop(client.execute_as(number, 160, &round_robin_send_body("x"))));
     let path = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
     let store = |at: u64| join([&path, &at.to_le_bytes(), &[1]]);
     let delete = join([&path, &[1]]);
-    execute_with_request_number(&mut client, 4, 161, &store(1)).expect_ok();
-    execute_with_request_number(&mut client, 5, 162, &delete).expect_ok();
-    execute_with_request_number(&mut client, 6, 161, &store(2)).expect_ok();
-    execute_with_request_number(&mut client, 4, 161, &store(1)).expect_ok();
-    execute_with_request_number(&mut client, 5, 162, &delete).expect_ok();
+    client.execute_as(4, 161, &store(1)).expect_ok();
+    client.execute_as(5, 162, &delete).expect_ok();
+    client.execute_as(6, 161, &store(2)).expect_ok();
+    client.execute_as(4, 161, &store(1)).expect_ok();
+    client.execute_as(5, 162, &delete).expect_ok();
     assert_eq!(client.query(120, &path).body[12..], 2_u64.to_le_bytes());
 }
 
 #[test]
 fn sends_of_a_client_that_reuses_request_numbers_are_all_stored() {
     let broker = TestBroker::start();
-    create_test_topic(&mut broker.log_in(), 1, &[]);
+    broker.log_in().create_test_topic(1, &[]);
     let mut total = 0;
     let same = round_robin_send_body("same");
     let padding = "x".repeat(5000);
@@ -104,12 +93,7 @@ fn sends_of_a_client_that_reuses_request_numbers_are_all_stored() {
         for number in 0..40 {
             let differs_at_its_end = round_robin_send_body(&format!("{padding}{number:02}"));
             let is_released = sdk_version == "0.11.0";
-            execute_with_request_number(
-                &mut client,
-                1,
-                160,
-                if is_released { &differs_at_its_end } else { &same },
-            );
+            client.execute_as(1, 160, if is_released { &differs_at_its_end } else { &same });
         }
         total += 40;
         assert_eq!(stored_message_count(&mut client, 0), total, "{sdk_version}");

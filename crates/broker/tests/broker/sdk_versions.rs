@@ -3,8 +3,8 @@
 
 use corelog::internal::format::{HeaderValue, OptionsBuilder};
 
-use crate::client::{PASSWORD, encode_name, encode_string_id, join};
-use crate::messages::{STREAM, create_test_topic, encode_topic_path, options_block};
+use crate::client::{PASSWORD, encode_name, join};
+use crate::messages::{STREAM, encode_create_topic, encode_topic_path, options_block};
 use crate::reply_fields::parse_reply_fields;
 use crate::test_broker::TestBroker;
 
@@ -23,11 +23,7 @@ fn login_body(protocol_version: u32, sdk_version: &str) -> Vec<u8> {
 fn durability_is_stored_and_reported_with_the_option_keys_of_each_sdk_version() {
     let mut broker = TestBroker::start();
     let offsets = ("consumer_offset_durability", "replicated");
-    create_test_topic(
-        &mut broker.log_in(),
-        1,
-        &options_block(&[("durability", "PERSISTED"), offsets]),
-    );
+    broker.log_in().create_test_topic(1, &[("durability", "PERSISTED"), offsets]);
     broker.restart();
     let mut old = OptionsBuilder::new();
     old.push("enforce_fsync", HeaderValue::Bool(true)).unwrap();
@@ -48,7 +44,7 @@ fn durability_is_stored_and_reported_with_the_option_keys_of_each_sdk_version() 
 #[test]
 fn an_unrecognised_sdk_gets_both_the_enforce_fsync_and_the_durability_option_keys() {
     let broker = TestBroker::start();
-    create_test_topic(&mut broker.log_in(), 1, &[]);
+    broker.log_in().create_test_topic(1, &[]);
     for version in ["1", "0.11.0", "2.0.dev1"] {
         let mut client = broker.connect();
         client.log_in_with(version, &["iggy", PASSWORD]).expect_ok();
@@ -63,23 +59,14 @@ fn an_unrecognised_sdk_gets_both_the_enforce_fsync_and_the_durability_option_key
 #[test]
 fn contradictory_or_unknown_durability_is_refused() {
     let broker = TestBroker::start();
-    let mut client = broker.log_in();
-    create_test_topic(
-        &mut client,
-        1,
-        &options_block(&[("durability", "persisted"), ("enforce_fsync", "true")]),
-    );
+    let mut client =
+        broker.log_in_with_topic(1, &[("durability", "persisted"), ("enforce_fsync", "true")]);
     for options in [
         &[("durability", "replicated"), ("enforce_fsync", "true")][..],
         &[("enforce_fsync", "false"), ("durability", "persisted")],
         &[("consumer_offset_durability", "true")],
     ] {
-        let body = join([
-            &encode_string_id(STREAM),
-            &[1, 0, 0, 0],
-            &encode_name("t"),
-            &options_block(options),
-        ]);
+        let body = encode_create_topic(STREAM, 1, "t", &options_block(options));
         assert_eq!(client.execute(132, &body).status(), 4042, "{options:?}");
     }
 }

@@ -10,10 +10,7 @@ use corelog_testkit::wait::until;
 
 use crate::client::Client;
 use crate::launch::{broker_launcher, temp_dir};
-use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
-    parse_poll, partition_selector,
-};
+use crate::messages::{poll_to_end, send_body};
 
 /// Sends until the connection closes, and returns the acknowledged payloads.
 fn send_until_closed_and_collect_acked(
@@ -25,8 +22,7 @@ fn send_until_closed_and_collect_acked(
     let mut confirmed = Vec::new();
     for turn in 0.. {
         let payload = format!("{sender_id}.{turn}");
-        let body =
-            encode_send(&partition_selector((turn % 2) as u32), 1, &encode_batch(&[&payload]));
+        let body = send_body((turn % 2) as u32, &payload);
         // The connection closes between replies, never within one.
         let Ok(reply) = client.try_execute(160, &body) else { break };
         assert_eq!(reply.status(), 0);
@@ -42,7 +38,7 @@ fn messages_acknowledged_before_a_stop_survive_it() {
     let process = broker_launcher(&directory).flags("--shards 2").start();
     let address = process.listen_address();
     let mut client = Client::connect_as_root(address);
-    create_test_topic(&mut client, 2, &[]);
+    client.create_test_topic(2, &[]);
     let acknowledged = AtomicUsize::new(0);
     let confirmed: Vec<String> = std::thread::scope(|scope| {
         let acknowledged = &acknowledged;
@@ -63,20 +59,9 @@ fn messages_acknowledged_before_a_stop_survive_it() {
     let mut client = Client::connect_as_root(process.listen_address());
     let mut stored = BTreeSet::new();
     for partition in 0..2 {
-        let mut next = 0;
-        loop {
-            let body = encode_poll(
-                &ENCODED_CONSUMER,
-                Some(partition),
-                PollFrom::Offset(next),
-                1000,
-                false,
-            );
-            let messages = parse_poll(&client.query(100, &body)).messages;
-            let Some((last, _)) = messages.last() else { break };
-            next = last + 1;
-            stored.extend(messages.into_iter().map(|(_, payload)| payload));
-        }
+        let (messages, status) = poll_to_end(partition, 0, |body| client.query(100, body));
+        assert_eq!(status, 0);
+        stored.extend(messages.into_iter().map(|(_, payload)| payload));
     }
     let lost: Vec<&String> = confirmed.iter().filter(|one| !stored.contains(*one)).collect();
     assert!(lost.is_empty(), "{} of {}: {lost:?}", lost.len(), confirmed.len());
@@ -90,16 +75,12 @@ fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
     let process = broker_launcher(&directory).flags("--stop-timeout 1h --frame-timeout 1h").start();
     let address = process.listen_address();
     let mut idle = Client::connect_as_root(address);
-    create_test_topic(&mut idle, 1, &[]);
+    idle.create_test_topic(1, &[]);
     let mut finishing = Client::connect(address);
     let mut stalled = Client::connect(address);
     for client in [&mut finishing, &mut stalled] {
         client.log_in("iggy").expect_ok();
-        let frame = client.encode_frame(
-            160,
-            0,
-            &encode_send(&partition_selector(0), 1, &encode_batch(&["x"])),
-        );
+        let frame = client.encode_frame(160, 0, &send_body(0, "x"));
         client.send_raw(&frame[..300]);
     }
     // All connections are on one shard, so the reply to this ping shows that the broker has seen
@@ -107,11 +88,7 @@ fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
     assert_eq!(idle.query(1, &[]).status(), 0);
     process.signal(Signal::TERM);
     assert!(idle.try_receive().is_err(), "idle connections are closed");
-    let frame = finishing.encode_frame(
-        160,
-        0,
-        &encode_send(&partition_selector(0), 1, &encode_batch(&["x"])),
-    );
+    let frame = finishing.encode_frame(160, 0, &send_body(0, "x"));
     finishing.send_raw(&frame[300..]);
     assert_eq!(finishing.receive().status(), 0, "the request in flight is served");
     assert!(finishing.try_receive().is_err(), "the connection closes after that reply");

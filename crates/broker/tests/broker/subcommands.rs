@@ -6,7 +6,9 @@ use corelog::internal::format::tier::OWNER_FILE;
 use corelog_broker::config::{self, ConfigError, Settings};
 use corelog_testkit::command_line::{self, Help};
 
-use crate::launch::{BROKER_EXECUTABLE, broker_launcher, launcher_without_args, temp_dir};
+use crate::launch::{
+    BROKER_EXECUTABLE, ExpectExit, broker_launcher, launcher_without_args, temp_dir,
+};
 
 fn parse_args(line: &str) -> Result<Settings, ConfigError> {
     let args = ["corelog-broker"].into_iter().chain(line.split_whitespace()).map(OsString::from);
@@ -14,7 +16,7 @@ fn parse_args(line: &str) -> Result<Settings, ConfigError> {
 }
 
 fn help_output(args: &str) -> String {
-    launcher_without_args().flags(args).env("COLUMNS", "80").run_to_exit().assert_success().stdout
+    launcher_without_args().flags(args).env("COLUMNS", "80").expect_exit(0, "").stdout
 }
 
 #[test]

@@ -21,11 +21,8 @@ use tempfile::TempDir;
 
 use crate::accounts::{USER_PASSWORD, create_user};
 use crate::client::Client;
-use crate::launch::{broker_launcher, launcher_without_args, log_in, temp_dir};
-use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, options_block, parse_poll,
-    partition_selector, send,
-};
+use crate::launch::{ExpectExit, broker_launcher, command_on, log_in, temp_dir};
+use crate::messages::{DURABLE_1_MIB_SEGMENTS, PollFrom, poll_body};
 
 const AWS_KEYS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "testtest")];
@@ -88,11 +85,7 @@ impl TierFixture {
     /// evicted.
     fn start_with_evicted_messages(&self, messages: u64) -> RunningBroker {
         let mut running = self.start_broker("data", "");
-        create_test_topic(
-            &mut running.client,
-            1,
-            &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
-        );
+        running.client.create_test_topic(1, DURABLE_1_MIB_SEGMENTS);
         running.send_messages(0..messages);
         running.await_tier_metric("evicted_segments_total", (messages - 1) / 4);
         // The counter rises before the files are removed.
@@ -101,8 +94,25 @@ impl TierFixture {
         running
     }
 
+    /// Runs a command on the directory `data`, and checks its exit status and part of its output.
+    /// Returns the output.
+    #[track_caller]
+    fn run_on(&self, data: &str, flags: &str, status: i32, expected: &str) -> String {
+        let launcher = command_on(data).working_dir(&self.dir).flags(flags).envs(&AWS_KEYS);
+        let launcher = launcher.env("CORELOG_TIER", &self.bucket_url).env("CORELOG_SHARDS", "1");
+        let output = launcher.expect_exit(status, expected).combined_output();
+        assert!(!output.contains("tier_not_configured"), "{output}");
+        output
+    }
+
+    /// As [`TierFixture::run_on`], on the directory named `data`.
+    #[track_caller]
+    fn run(&self, flags: &str, status: i32, expected: &str) -> String {
+        self.run_on("data", flags, status, expected)
+    }
+
     fn restore_command(&self, data: &str) -> Launcher {
-        let launcher = launcher_without_args().arg("--data").arg(self.path(data));
+        let launcher = command_on(self.path(data));
         launcher.args(["tier", "restore", "--tier", &self.bucket_url]).envs(&AWS_KEYS)
     }
 }
@@ -113,35 +123,17 @@ fn quarter_segment_payload(offset: u64) -> String {
 }
 
 fn poll_body_from(offset: u64) -> Vec<u8> {
-    encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(offset), 100, false)
+    poll_body(0, PollFrom::Offset(offset), 100)
 }
 
 impl RunningBroker {
     fn send_messages(&mut self, offsets: std::ops::Range<u64>) {
-        offsets.for_each(|at| {
-            assert_eq!(
-                send(&mut self.client, &partition_selector(0), &[&quarter_segment_payload(at)])
-                    .status(),
-                0
-            )
-        });
+        offsets.for_each(|at| self.client.send_ok(0, &[&quarter_segment_payload(at)]));
     }
 
     /// Checks the messages from offset `next` on, and returns the log's end offset.
-    fn verify_messages_and_get_end_offset(&mut self, mut next: u64) -> u64 {
-        loop {
-            let messages = parse_poll(&self.client.query(100, &poll_body_from(next))).messages;
-            if messages.is_empty() {
-                return next;
-            }
-            for (offset, message) in messages {
-                assert!(
-                    offset == next && message == quarter_segment_payload(offset),
-                    "{offset} at {next}"
-                );
-                next += 1;
-            }
-        }
+    fn verify_messages_and_get_end_offset(&mut self, next: u64) -> u64 {
+        self.client.verify_messages(next, quarter_segment_payload)
     }
 
     /// Waits for a value of a tiering metric.
@@ -163,17 +155,14 @@ fn a_restore_from_the_bucket_includes_users_and_makes_the_previous_owner_unready
     create_user(&mut former.client, "alice", &[0]).expect_ok();
     fixture.await_user_in_bucket_catalog_copy("alice");
     assert_eq!(former.verify_messages_and_get_end_offset(0), 10);
-    fixture
-        .restore_command("new")
-        .run_to_exit()
-        .assert_code_and_output(0, "first offset 0, next offset 8, 2 segments");
+    fixture.restore_command("new").expect_exit(0, "first offset 0, next offset 8, 2 segments");
     assert!(fixture.path("new/root-password").exists());
-    fixture.restore_command("new").run_to_exit().assert_code_and_output(1, "is not empty");
+    fixture.restore_command("new").expect_exit(1, "is not empty");
     former.send_messages(10..13);
     former.http.await_status_and_body("/ready", 503, "owns the bucket");
     drop(former);
     let mut restored = fixture.start_broker("new", "");
-    Client::connect(restored.listen).log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
+    Client::connect(restored.listen).log_in_as(&["alice", USER_PASSWORD]).expect_ok();
     restored.send_messages(8..9);
     assert_eq!(restored.verify_messages_and_get_end_offset(0), 9);
 }
@@ -289,11 +278,8 @@ fn a_bad_bucket_url_or_missing_credentials_fail_startup_without_printing_secrets
             "tier_seal_after = \"off\"",
         ),
     ] {
-        let launcher = launcher_without_args().arg("--data").arg(fixture.path("data")).args(args);
-        let exit = launcher
-            .envs(&[secret, ("AWS_ACCESS_KEY_ID", id)])
-            .run_to_exit()
-            .assert_code_and_output(code, expected);
+        let launcher = command_on(fixture.path("data")).args(args);
+        let exit = launcher.envs(&[secret, ("AWS_ACCESS_KEY_ID", id)]).expect_exit(code, expected);
         assert!(!exit.combined_output().contains("hunter2"), "{exit}");
         assert!(!fixture.path("data").exists());
     }

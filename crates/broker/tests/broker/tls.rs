@@ -21,10 +21,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVer
 
 use crate::client::{Client, PASSWORD};
 use crate::launch::{broker_launcher, temp_dir};
-use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
-    parse_poll, partition_selector, send,
-};
+use crate::messages::{PollFrom, send_body};
 use crate::test_broker::TestBroker;
 
 /// A self-signed certificate for localhost, and its key.
@@ -101,13 +98,15 @@ fn frames_of_every_size_work_on_glommio_and_ring_and_both_tls_versions() {
             "the body is skipped before a login"
         );
         client.log_in(PASSWORD).expect_ok();
-        create_test_topic(&mut client, 1, &[]);
+        client.create_test_topic(1, &[]);
         let sizes = [1, 3400, 3500, 4096, 16_000, 16_384, 65_536, 300_000, 9_000_000];
         for (offset, size) in (0..).zip(sizes) {
             let text = "abcdefghijklmnopqrstuvw".repeat(size / 23 + 1)[..size].to_owned();
-            assert_eq!(send(&mut client, &partition_selector(0), &[&text]).status(), 0);
-            let poll = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(offset), 1, false);
-            assert!(parse_poll(&client.query(100, &poll)).messages == [(offset, text)], "{size}");
+            client.send_ok(0, &[&text]);
+            assert!(
+                client.poll(0, PollFrom::Offset(offset), 1).messages == [(offset, text)],
+                "{size}"
+            );
         }
     }
 }
@@ -117,17 +116,14 @@ fn requests_that_share_tls_records_survive_a_migration_to_another_shard() {
     let (mut broker, identity) = start_tls_broker(|_| ());
     let mut client = identity.connect_trusting_client(broker.broker().listen(), &TLS13);
     client.log_in(PASSWORD).expect_ok();
-    create_test_topic(&mut client, 2, &[]);
+    client.create_test_topic(2, &[]);
     for partition in [0, 1] {
-        let body = |number: u32| {
-            encode_send(&partition_selector(partition), 1, &encode_batch(&[&number.to_string()]))
-        };
+        let body = |number: u32| send_body(partition, &number.to_string());
         let frames: Vec<u8> =
             (0..100).flat_map(|it| client.encode_frame(160, 0, &body(it))).collect();
         client.send_raw(&frames);
         (0..100).for_each(|_| assert_eq!(client.receive().status(), 0));
-        let poll = encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 1000, false);
-        let stored = parse_poll(&client.query(100, &poll)).messages;
+        let stored = client.poll(partition, PollFrom::First, 1000).messages;
         assert!(stored.into_iter().eq((0..100).map(|it| (it, it.to_string()))));
     }
     broker.http().await_metric("corelog_broker_connections_moved_total", |moves| moves >= 1.0);

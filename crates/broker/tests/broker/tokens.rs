@@ -30,10 +30,10 @@ fn a_token_acts_as_its_user_until_it_is_deleted() {
     );
     assert_eq!(by_other.query(201, &[]).status(), 0);
     for _ in 0..3 {
-        assert_eq!(broker.connect().log_in_with("1.0", &[&token]).eviction_reason(), 10);
+        assert_eq!(broker.connect().log_in_as(&[&token]).eviction_reason(), 10);
     }
     set_active(&mut broker.log_in(), "alice", false).expect_ok();
-    assert_eq!(broker.connect().log_in_with("1.0", &[&other]).eviction_reason(), 11);
+    assert_eq!(broker.connect().log_in_as(&[&other]).eviction_reason(), 11);
 }
 
 #[test]
@@ -47,11 +47,11 @@ fn an_expired_token_loses_its_access_and_frees_its_name() {
     let mut client = broker.connect();
     let log_in = || {
         let token = create_token(&mut root, "short", 500_000);
-        (client.log_in_with("1.0", &[&token]).frame_kind(), token)
+        (client.log_in_as(&[&token]).frame_kind(), token)
     };
     let (_, token) = until("a login before the expiry", log_in, |(command, _)| *command == 8);
     until("expired", || client.query(201, &[]).status(), |status| *status == 41);
-    assert_eq!(broker.connect().log_in_with("1.0", &[&token]).eviction_reason(), 10);
+    assert_eq!(broker.connect().log_in_as(&[&token]).eviction_reason(), 10);
     assert!(root.query(41, &[]).body.is_empty());
     create_token(&mut root, "short", u64::MAX);
     assert_eq!(root.query(41, &[]).body, join([&encode_name("short"), &[0; 8]]));

@@ -5,11 +5,11 @@ use std::fs;
 use corelog_testkit::broker::{BrokerHttpClient, Metrics};
 use corelog_testkit::wait::until;
 
-use crate::client::{Client, encode_name, encode_string_id, join};
+use crate::client::{Client, encode_name};
 use crate::launch::{self, log_in, temp_dir};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, encode_batch, encode_poll,
-    encode_topic_path, options_block, parse_poll, partition_selector, send,
+    DURABLE_1_MIB_SEGMENTS, PollFrom, STREAM, TOPIC, encode_batch, encode_create_topic,
+    encode_topic_path, parse_poll, poll_body,
 };
 use crate::nodes::TestCluster;
 use crate::nodes::leader_client::payload_prefix;
@@ -23,17 +23,8 @@ const PURGE_TOPIC: u8 = 135;
 /// The length of a poll reply's header, which precedes its batches.
 const POLL_REPLY_HEADER_LEN: usize = 16;
 
-fn start_broker_with_metrics() -> TestBroker {
-    TestBroker::start_with(|config| config.metrics = "127.0.0.1:0".parse().ok())
-}
-
 fn create_topic(client: &mut Client, topic: &str) {
-    client
-        .execute(
-            CREATE_TOPIC,
-            &join([&encode_string_id(STREAM), &1_u32.to_le_bytes(), &encode_name(topic)]),
-        )
-        .expect_ok();
+    client.execute(CREATE_TOPIC, &encode_create_topic(STREAM, 1, topic, &[])).expect_ok();
 }
 
 fn topic_metric_value(metrics: &Metrics, metric: &str, topic: &str) -> usize {
@@ -61,21 +52,18 @@ fn await_log_and_disk_bytes(http: BrokerHttpClient) -> [usize; 2] {
 
 #[test]
 fn traffic_counters_survive_a_purge_but_not_a_topic_deletion() {
-    let broker = start_broker_with_metrics();
+    let broker = TestBroker::start_with_metrics();
     let mut client = broker.log_in();
     let http = broker.http();
-    create_test_topic(&mut client, 2, &[]);
+    client.create_test_topic(2, &[]);
     create_topic(&mut client, "idle");
-    (0..2).for_each(|partition| {
-        assert_eq!(send(&mut client, &partition_selector(partition), &["a", "b"]).status(), 0)
-    });
-    assert_ne!(send(&mut client, &partition_selector(2), &["refused"]).status(), 0);
-    let reply =
-        client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(1), PollFrom::First, 1, false));
+    (0..2).for_each(|partition| client.send_ok(partition, &["a", "b"]));
+    assert_ne!(client.send_to(2, &["refused"]).status(), 0);
+    let reply = client.query(100, &poll_body(1, PollFrom::First, 1));
     assert_eq!(parse_poll(&reply).messages.len(), 1);
     let sent = 2 * encode_batch(&["a", "b"]).len();
     assert_eq!(await_log_and_disk_bytes(http)[0], sent);
-    assert_eq!(send(&mut client, &partition_selector(0), &["c"]).status(), 0);
+    client.send_ok(0, &["c"]);
     client.execute(PURGE_TOPIC, &encode_topic_path()).expect_ok();
     let one = encode_batch(&["c"]).len();
     assert_eq!(
@@ -90,10 +78,10 @@ fn traffic_counters_survive_a_purge_but_not_a_topic_deletion() {
 
     // Do not scrape the metrics between this send and the re-creation of the topic. The send must
     // not count for the new topic, even if no scrape has seen the deletion.
-    assert_eq!(send(&mut client, &partition_selector(0), &["d"]).status(), 0);
+    client.send_ok(0, &["d"]);
     client.execute(DELETE_TOPIC, &encode_topic_path()).expect_ok();
     create_topic(&mut client, TOPIC);
-    assert_eq!(send(&mut client, &partition_selector(0), &["c"]).status(), 0);
+    client.send_ok(0, &["c"]);
     assert_eq!(messages_and_bytes_in_and_out(http, "0"), [1, one, 0, 0]);
     client.execute(DELETE_TOPIC, &encode_topic_path()).expect_ok();
     assert!(!http.scrape().contains("topic=\"0\""));
@@ -101,9 +89,8 @@ fn traffic_counters_survive_a_purge_but_not_a_topic_deletion() {
 
 #[test]
 fn topic_names_are_escaped_in_metric_labels() {
-    let broker = start_broker_with_metrics();
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &[]);
+    let broker = TestBroker::start_with_metrics();
+    let mut client = broker.log_in_with_topic(1, &[]);
     create_topic(&mut client, "a\\\"b\\\\c\n\n\u{1b}é\\");
     let expected = [
         r#"{stream="0",topic="0",stream_name="shop",topic_name="orders"}"#,
@@ -117,17 +104,10 @@ fn topic_names_are_escaped_in_metric_labels() {
 
 #[test]
 fn topic_size_metrics_match_the_files_and_sealed_segments_are_not_cached_in_memory() {
-    let mut broker = start_broker_with_metrics();
-    let mut client = broker.log_in();
-    create_test_topic(
-        &mut client,
-        1,
-        &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
-    );
+    let mut broker = TestBroker::start_with_metrics();
+    let mut client = broker.log_in_with_topic(1, DURABLE_1_MIB_SEGMENTS);
     let payload = "x".repeat(LARGE_PAYLOAD_BYTES);
-    (0..9).for_each(|_| {
-        assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0)
-    });
+    (0..9).for_each(|_| client.send_ok(0, &[&payload]));
     drop(client);
     let check = |broker: &TestBroker| {
         let observe = || {
@@ -167,7 +147,7 @@ fn only_the_largest_or_busiest_topics_get_their_own_metrics_and_the_rest_are_sum
     };
     scrape("0");
     let counts = [&["a", "b"][..], &["c"]].map(|payloads| {
-        assert_eq!(send(&mut client, &partition_selector(0), payloads).status(), 0);
+        client.send_ok(0, payloads);
         let metrics = scrape("1");
         ["other", "1"].map(|topic| topic_metric_value(&metrics, "messages_in_total", topic))
     });
@@ -182,14 +162,8 @@ fn evicted_segments_count_in_the_log_bytes_metric_but_not_in_disk_bytes() {
     let program = launcher.flags("--metrics 127.0.0.1:0 --tier-local-bytes 0").start();
     let mut client = log_in(&program);
     let payload = "x".repeat(LARGE_PAYLOAD_BYTES);
-    create_test_topic(
-        &mut client,
-        1,
-        &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
-    );
-    (0..9).for_each(|_| {
-        assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0)
-    });
+    client.create_test_topic(1, DURABLE_1_MIB_SEGMENTS);
+    (0..9).for_each(|_| client.send_ok(0, &[&payload]));
     let [log, _] = until(
         "one local segment",
         || await_log_and_disk_bytes(program.http()),

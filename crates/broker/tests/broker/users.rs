@@ -40,14 +40,14 @@ fn a_user_is_created_renamed_deactivated_and_deleted() {
     root.execute(142, &join([&encode_string_id("alice"), &[1], &encode_name("алиса"), &[0]]))
         .expect_ok();
     let mut client = broker.connect();
-    assert_eq!(client.log_in_with("1.0", &["alice", USER_PASSWORD]).eviction_reason(), 9);
-    assert_eq!(parse_user_id(client.log_in_with("1.0", &["алиса", USER_PASSWORD]).expect_ok()), 1);
+    assert_eq!(client.log_in_as(&["alice", USER_PASSWORD]).eviction_reason(), 9);
+    assert_eq!(parse_user_id(client.log_in_as(&["алиса", USER_PASSWORD]).expect_ok()), 1);
     assert_eq!(parse_user_id(&client.query(20, &[]).body[4..]), 1);
     set_active(&mut root, "алиса", false).expect_ok();
     broker.restart();
     let mut root = broker.log_in();
     assert_eq!(root.query(31, &encode_string_id("алиса")).body[12], 2);
-    assert_eq!(broker.connect().log_in_with("1.0", &["алиса", USER_PASSWORD]).eviction_reason(), 9);
+    assert_eq!(broker.connect().log_in_as(&["алиса", USER_PASSWORD]).eviction_reason(), 9);
     root.execute(143, &encode_string_id("алиса")).expect_ok();
     assert!(root.query(31, &encode_string_id("алиса")).body.is_empty());
     broker.restart();
@@ -121,7 +121,7 @@ fn a_changed_password_replaces_the_old_one_at_once_and_after_a_restart() {
     assert_eq!(alice.query(20, &[]).status(), 0, "her connection goes on");
     for _ in 0..2 {
         for (user, old, new) in [("alice", USER_PASSWORD, "hers"), ("iggy", PASSWORD, "roots")] {
-            assert_eq!(broker.connect().log_in_with("1.0", &[user, old]).eviction_reason(), 9);
+            assert_eq!(broker.connect().log_in_as(&[user, old]).eviction_reason(), 9);
             log_in_as(&broker, &[user, new]);
         }
         broker.restart_with(|config| config.password = None);
@@ -139,10 +139,7 @@ fn the_configured_root_password_applies_only_when_its_value_changes() {
         broker.restart_with(|it| it.password = configured.map(|it| RootPassword::new(it).unwrap()));
         log_in_as(broker, &["iggy", expected]);
         if let Some(ignored) = configured.filter(|it| *it != expected) {
-            assert_eq!(
-                broker.connect().log_in_with("1.0", &["iggy", ignored]).eviction_reason(),
-                9
-            );
+            assert_eq!(broker.connect().log_in_as(&["iggy", ignored]).eviction_reason(), 9);
         }
     };
     change(&broker, PASSWORD, "second");
@@ -211,9 +208,7 @@ fn a_burst_of_password_changes_by_one_user_is_mostly_refused_as_busy() {
     let program = broker_launcher(&data).start();
     create_user(&mut log_in(&program), "mallory", &[0]).expect_ok();
     let mut clients: Vec<_> = (0..60).map(|_| Client::connect(program.listen_address())).collect();
-    clients
-        .iter_mut()
-        .for_each(|it| _ = it.log_in_with("1.0", &["mallory", USER_PASSWORD]).expect_ok());
+    clients.iter_mut().for_each(|it| _ = it.log_in_as(&["mallory", USER_PASSWORD]).expect_ok());
     let body = join([
         &encode_string_id("mallory"),
         &encode_name(USER_PASSWORD),
@@ -252,7 +247,7 @@ fn a_second_login_does_not_keep_the_first_users_rights() {
     let broker = TestBroker::start();
     let mut client = broker.log_in();
     create_user(&mut client, "alice", &[0]).expect_ok();
-    client.log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
+    client.log_in_as(&["alice", USER_PASSWORD]).expect_ok();
     assert_eq!(client.query(32, &[]).status(), 41);
 }
 
@@ -263,7 +258,7 @@ fn a_user_change_that_cannot_be_stored_has_no_effect() {
     let blocker = broker.directory().join("data/users.new");
     fs::create_dir(&blocker).unwrap();
     assert_eq!(create_user(&mut root, "alice", &[0]).body_error_code(), 1);
-    assert_eq!(broker.connect().log_in_with("1.0", &["alice", USER_PASSWORD]).eviction_reason(), 9);
+    assert_eq!(broker.connect().log_in_as(&["alice", USER_PASSWORD]).eviction_reason(), 9);
     fs::remove_dir(&blocker).unwrap();
     create_user(&mut root, "alice", &[0]).expect_ok();
 }
@@ -275,9 +270,7 @@ fn acknowledged_changes_survive_kills_and_no_secret_is_stored_or_logged() {
     for round in 0..6 {
         let program = broker_launcher(&data).start();
         let mut client = Client::connect(program.listen_address());
-        tokens
-            .iter()
-            .for_each(|it| assert_eq!(client.log_in_with("1.0", &[it]).body_error_code(), 0));
+        tokens.iter().for_each(|it| assert_eq!(client.log_in_as(&[it]).body_error_code(), 0));
         client.log_in(PASSWORD).expect_ok();
         create_user(&mut client, &format!("user\n{round}"), &[0]).expect_ok();
         tokens.push(create_token(&mut client, &round.to_string(), 0));
@@ -345,7 +338,7 @@ fn credential_files_of_earlier_releases_can_be_read() {
         encode_permissions(&["poll", "s.send", "t.read_topic"], 7, 9)
     );
     assert_eq!(
-        broker.connect().log_in_with("1.0", &["bob", USER_PASSWORD]).eviction_reason(),
+        broker.connect().log_in_as(&["bob", USER_PASSWORD]).eviction_reason(),
         9,
         "inactive"
     );

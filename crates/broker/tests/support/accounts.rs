@@ -61,7 +61,7 @@ pub(crate) fn permissions_of(admin: &mut Client, user: &str) -> Vec<u8> {
 
 pub(crate) fn log_in_as(broker: &TestBroker, secret: &[&str]) -> Client {
     let mut client = broker.connect();
-    client.log_in_with("1.0", secret).expect_ok();
+    client.log_in_as(secret).expect_ok();
     client
 }
 

@@ -143,7 +143,12 @@ impl Client {
     }
 
     pub(crate) fn log_in(&mut self, password: &str) -> Reply {
-        self.log_in_with("1.0", &["iggy", password])
+        self.log_in_as(&["iggy", password])
+    }
+
+    /// Logs in as a client that is not a released SDK.
+    pub(crate) fn log_in_as(&mut self, secret: &[&str]) -> Reply {
+        self.log_in_with("1.0", secret)
     }
 
     /// Logs in with `secret`, which is either a user name and a password, or a token.

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use corelog_testkit::broker::{Launcher, Process};
+use corelog_testkit::broker::{ExitedProcess, Launcher, Process};
 use tempfile::TempDir;
 
 use crate::client::{Client, PASSWORD};
@@ -16,11 +16,27 @@ pub(crate) fn launcher_without_args() -> Launcher {
     Launcher::new(BROKER_EXECUTABLE)
 }
 
+/// Returns a launcher for a command on the data directory `data`.
+pub(crate) fn command_on(data: impl AsRef<Path>) -> Launcher {
+    launcher_without_args().arg("--data").arg(data.as_ref())
+}
+
+pub(crate) trait ExpectExit {
+    /// Runs the program, and asserts its exit code and that its output contains `part`.
+    fn expect_exit(&self, code: i32, part: &str) -> ExitedProcess;
+}
+
+impl ExpectExit for Launcher {
+    #[track_caller]
+    fn expect_exit(&self, code: i32, part: &str) -> ExitedProcess {
+        self.run_to_exit().assert_code_and_output(code, part)
+    }
+}
+
 /// Returns a launcher for a broker on `data` with one shard, [`PASSWORD`] and a free port. Later
 /// flags override these.
 pub(crate) fn broker_launcher(data: impl AsRef<Path>) -> Launcher {
-    let launcher = launcher_without_args().arg("--data").arg(data.as_ref());
-    launcher.flags("--listen 127.0.0.1:0 --shards 1").env(PASSWORD_VARIABLE, PASSWORD)
+    command_on(data).flags("--listen 127.0.0.1:0 --shards 1").env(PASSWORD_VARIABLE, PASSWORD)
 }
 
 /// Returns a client that is logged in as root.

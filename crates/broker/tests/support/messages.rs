@@ -10,12 +10,90 @@ pub(crate) const TOPIC: &str = "orders";
 /// The name of the test topic's stream.
 pub(crate) const STREAM: &str = "shop";
 
-/// Creates the stream and the topic.
-pub(crate) fn create_test_topic(client: &mut Client, partitions: u32, options: &[u8]) {
-    client.execute(128, &encode_name(STREAM)).expect_ok();
-    let body =
-        join([&encode_string_id(STREAM), &partitions.to_le_bytes(), &encode_name(TOPIC), options]);
-    client.execute(132, &body).expect_ok();
+/// Options for a topic whose sends are durable, and that needs few bytes to seal a segment.
+pub(crate) const DURABLE_1_MIB_SEGMENTS: &[(&str, &str)] =
+    &[("segment_size", "1MiB"), ("durability", "persisted")];
+
+impl Client {
+    /// Creates the stream and the topic.
+    pub(crate) fn create_test_topic(&mut self, partitions: u32, options: &[(&str, &str)]) {
+        self.execute(128, &encode_name(STREAM)).expect_ok();
+        let body = encode_create_topic(STREAM, partitions, TOPIC, &options_block(options));
+        self.execute(132, &body).expect_ok();
+    }
+
+    /// Sends `payloads` as one batch to `partition`.
+    pub(crate) fn send_to(&mut self, partition: u32, payloads: &[&str]) -> Reply {
+        send(self, &partition_selector(partition), payloads)
+    }
+
+    /// As [`Client::send_to`], and asserts that the send is acknowledged.
+    #[track_caller]
+    pub(crate) fn send_ok(&mut self, partition: u32, payloads: &[&str]) {
+        assert_eq!(self.send_to(partition, payloads).status(), 0);
+    }
+
+    /// Polls without a commit, which must succeed.
+    pub(crate) fn poll(&mut self, partition: u32, from: PollFrom, count: u32) -> PollReply {
+        parse_poll(&self.query(100, &poll_body(partition, from, count)))
+    }
+
+    /// Checks that partition 0 has each offset's `payload` from `next` on, and returns its end.
+    pub(crate) fn verify_messages(&mut self, mut next: u64, payload: fn(u64) -> String) -> u64 {
+        let (messages, status) = poll_to_end(0, next, |body| self.query(100, body));
+        for (offset, text) in messages {
+            assert!(offset == next && text == payload(next), "offset {offset}, expected {next}");
+            next += 1;
+        }
+        assert_eq!(status, 0, "at offset {next}");
+        next
+    }
+}
+
+/// Passes polls from offset `next` on to `query`, until an error or an empty reply. Returns the
+/// messages and the last status.
+pub(crate) fn poll_to_end(
+    partition: u32,
+    mut next: u64,
+    mut query: impl FnMut(&[u8]) -> Reply,
+) -> (Vec<(u64, String)>, u32) {
+    let mut all = Vec::new();
+    loop {
+        let reply = query(&poll_body(partition, PollFrom::Offset(next), 100));
+        let messages = if reply.status() == 0 { parse_poll(&reply).messages } else { Vec::new() };
+        let Some((last, _)) = messages.last() else { return (all, reply.status()) };
+        next = last + 1;
+        all.extend(messages);
+    }
+}
+
+pub(crate) fn encode_create_topic(
+    stream: &str,
+    partitions: u32,
+    topic: &str,
+    options: &[u8],
+) -> Vec<u8> {
+    join([&encode_string_id(stream), &partitions.to_le_bytes(), &encode_name(topic), options])
+}
+
+/// Encodes the creation of the group `g` in the test topic.
+pub(crate) fn encode_group_creation() -> Vec<u8> {
+    join([&encode_topic_path(), &encode_name("g")])
+}
+
+/// Encodes the identifiers of the group `g` in the test topic.
+pub(crate) fn encoded_group_path() -> Vec<u8> {
+    join([&encode_topic_path(), &encode_string_id("g")])
+}
+
+/// Encodes the send of one message.
+pub(crate) fn send_body(partition: u32, payload: &str) -> Vec<u8> {
+    encode_send(&partition_selector(partition), 1, &encode_batch(&[payload]))
+}
+
+/// Encodes a poll of [`ENCODED_CONSUMER`] that commits nothing.
+pub(crate) fn poll_body(partition: u32, from: PollFrom, count: u32) -> Vec<u8> {
+    encode_poll(&ENCODED_CONSUMER, Some(partition), from, count, false)
 }
 
 /// Encodes the identifiers of the test stream and topic.

@@ -81,8 +81,7 @@ impl TestCluster {
     pub(crate) fn bootstrap_running_nodes(&self, count: usize) {
         self.run_cluster_command(0, &["init"]).unwrap();
         for node in 1..count {
-            self.run_cluster_command(node - 1, &["add", &self.advertised_peer_address(node)])
-                .unwrap();
+            self.add(node - 1, node).unwrap();
         }
     }
 
@@ -228,6 +227,17 @@ impl TestCluster {
         words: &[&str],
     ) -> Result<String, String> {
         run_and_capture_output(&self.cluster_command_launcher(node, words))
+    }
+
+    /// Asks the node `via` to replace the member `old` with the node `new`.
+    pub(crate) fn replace(&self, via: usize, old: usize, new: usize) -> Result<String, String> {
+        let [old, new] = [old, new].map(|node| self.peer_listen_address(node));
+        self.run_cluster_command(via, &["replace", &old, &new])
+    }
+
+    /// Asks the node `via` to add `node`.
+    pub(crate) fn add(&self, via: usize, node: usize) -> Result<String, String> {
+        self.run_cluster_command(via, &["add", &self.advertised_peer_address(node)])
     }
 
     /// Waits until a running node is the leader, and returns that node.

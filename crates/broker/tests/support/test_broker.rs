@@ -18,6 +18,10 @@ impl TestBroker {
         TestBroker::start_with(|_| ())
     }
 
+    pub(crate) fn start_with_metrics() -> TestBroker {
+        TestBroker::start_with(|config| config.metrics = Some(config.listen))
+    }
+
     /// Starts a broker whose configuration is adjusted by `change`.
     pub(crate) fn start_with(change: impl Fn(&mut Config) + 'static) -> TestBroker {
         // Direct I/O needs a real file system.
@@ -50,6 +54,13 @@ impl TestBroker {
     /// Returns a client that is logged in as root.
     pub(crate) fn log_in(&self) -> Client {
         Client::connect_as_root(self.broker().listen())
+    }
+
+    /// Creates the test topic, and returns a client that is logged in as root.
+    pub(crate) fn log_in_with_topic(&self, partitions: u32, options: &[(&str, &str)]) -> Client {
+        let mut client = self.log_in();
+        client.create_test_topic(partitions, options);
+        client
     }
 
     /// Returns the temporary directory that holds the broker's files.

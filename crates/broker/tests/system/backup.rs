@@ -8,7 +8,6 @@ use corelog_testkit::broker::Launcher;
 use corelog_testkit::small_disk::run_command;
 
 use crate::launch::BROKER_EXECUTABLE;
-use crate::messages::{create_test_topic, partition_selector, send};
 use crate::test_broker::TestBroker;
 
 const DATA_OWNER_UID: u32 = 54_321;
@@ -29,9 +28,8 @@ fn a_backup_as_root_leaves_no_root_owned_files_and_other_users_are_refused() {
             launcher.args(["--direct-io", "preferred", "--data", data, "backup", to]).run_to_exit();
         (exit.status.success(), exit.log)
     };
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &[]);
-    assert_eq!(send(&mut client, &partition_selector(0), &["x"]).status(), 0);
+    let mut client = broker.log_in_with_topic(1, &[]);
+    client.send_ok(0, &["x"]);
     for mode in [0o600, 0o666] {
         fs::set_permissions(dir.join("data/control.sock"), Permissions::from_mode(mode)).unwrap();
         let (is_done, error) = back_up(OTHER_USER_UID, "data", "refused");

@@ -3,10 +3,7 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::client::{Client, PASSWORD, encode_name, join};
-use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, parse_poll, partition_selector,
-    send,
-};
+use crate::messages::PollFrom;
 use crate::test_broker::TestBroker;
 
 /// Raises the limit of open files. Both ends of each connection are in this process, and half of
@@ -24,14 +21,12 @@ fn a_thousand_idle_connections_do_not_block_other_clients() {
     raise_file_limit();
     let broker = TestBroker::start();
     let idle: Vec<Client> = (0..1000).map(|_| broker.connect()).collect();
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 2, &[]);
+    let mut client = broker.log_in_with_topic(2, &[]);
     for number in 0..200 {
-        assert_eq!(send(&mut client, &partition_selector(number % 2), &["x"]).status(), 0);
+        client.send_ok(number % 2, &["x"]);
     }
-    let all =
-        client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(1), PollFrom::First, 1000, false));
-    assert_eq!(parse_poll(&all).messages.len(), 100);
+
+    assert_eq!(client.poll(1, PollFrom::First, 1000).messages.len(), 100);
     for mut client in idle.into_iter().step_by(100) {
         assert_eq!(client.query(1, &[]).status(), 0, "idle connections stay open");
     }

@@ -11,10 +11,7 @@ use corelog_testkit::wait::until;
 
 use crate::client::Client;
 use crate::launch::temp_dir;
-use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, encode_batch, encode_poll,
-    encode_send, parse_poll, partition_selector,
-};
+use crate::messages::{STREAM, TOPIC, encode_batch, encode_send, partition_selector};
 use crate::test_broker::TestBroker;
 
 /// The size of the disk, and of the filler file that occupies part of it, in bytes.
@@ -41,28 +38,6 @@ fn send_batch_starting_at(client: &mut Client, number: u64) -> u32 {
         .status()
 }
 
-/// Polls all messages, compares them with the sent payloads, and returns their number.
-fn verify_and_count_messages(client: &mut Client) -> u64 {
-    let mut next = 0;
-    loop {
-        let body = encode_poll(
-            &ENCODED_CONSUMER,
-            Some(0),
-            PollFrom::Offset(next),
-            MESSAGES_PER_BATCH,
-            false,
-        );
-        let polled = parse_poll(&client.query(100, &body));
-        if polled.messages.is_empty() {
-            return next;
-        }
-        for (offset, text) in polled.messages {
-            assert_eq!((offset, text), (next, payload(next)));
-            next += 1;
-        }
-    }
-}
-
 #[test]
 fn a_full_disk_refuses_sends_until_space_is_freed_but_still_serves_polls() {
     // Declared first, so that the directory outlives the broker.
@@ -74,8 +49,7 @@ fn a_full_disk_refuses_sends_until_space_is_freed_but_still_serves_polls() {
     );
     let broker =
         TestBroker::start_in(&disk, |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &[]);
+    let mut client = broker.log_in_with_topic(1, &[]);
     let mut sent = 0;
     let status = loop {
         let status = send_batch_starting_at(&mut client, sent);
@@ -91,7 +65,7 @@ fn a_full_disk_refuses_sends_until_space_is_freed_but_still_serves_polls() {
     // Status 58 means "not accepted", and clients retry the same request.
     assert_eq!(status, 58);
     assert!(sent > 0, "there was no space from the start");
-    assert_eq!(verify_and_count_messages(&mut client), sent, "polls still work");
+    assert_eq!(client.verify_messages(0, payload), sent, "polls still work");
     assert_eq!(send_batch_starting_at(&mut client, sent), 58, "the disk is still full");
     broker.http().await_status_and_body("/ready", 503, "is full");
     fs::remove_file(&filler).unwrap();
@@ -102,7 +76,7 @@ fn a_full_disk_refuses_sends_until_space_is_freed_but_still_serves_polls() {
         assert_eq!(send_batch_starting_at(&mut client, sent), 0);
         sent += u64::from(MESSAGES_PER_BATCH);
     }
-    assert_eq!(verify_and_count_messages(&mut client), sent);
+    assert_eq!(client.verify_messages(0, payload), sent);
 }
 
 /// btrfs is copy-on-write, so even rewriting a segment's last block needs new space. A full disk
@@ -113,19 +87,13 @@ fn a_partition_poisoned_by_a_full_btrfs_recovers_when_space_is_freed() {
     let (disk, _mounted) = small_disk::mount_with_sector_size(dir.path(), "btrfs", &[], 160, 512);
     let broker =
         TestBroker::start_in(&disk, |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
-    let mut client = broker.log_in();
-    create_test_topic(
-        &mut client,
-        1,
-        &crate::messages::options_block(&[("durability", "persisted")]),
-    );
+    let mut client = broker.log_in_with_topic(1, &[("durability", "persisted")]);
     assert_eq!(send_batch_starting_at(&mut client, 0), 0);
     let filler = disk.join("taken");
     fs::write(&filler, vec![1; 160 << 20]).expect_err("it fills the disk");
     let mut sent = u64::from(MESSAGES_PER_BATCH);
     let send_one = || {
-        let status =
-            crate::messages::send(&mut client, &partition_selector(0), &[&payload(sent)]).status();
+        let status = client.send_to(0, &[&payload(sent)]).status();
         sent += u64::from(status == 0);
         status
     };
@@ -133,7 +101,7 @@ fn a_partition_poisoned_by_a_full_btrfs_recovers_when_space_is_freed() {
     fs::remove_file(&filler).unwrap();
     run_command(Command::new("sync").arg("-f").arg(&disk));
     broker.http().await_status_and_body("/ready", 200, "");
-    let stored = verify_and_count_messages(&mut client);
+    let stored = client.verify_messages(0, payload);
     assert!(stored >= sent);
     assert_eq!(send_batch_starting_at(&mut client, stored), 0);
 }
@@ -146,8 +114,7 @@ fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
     let broker = TestBroker::start_in(&disk, |config| {
         (config.journal, config.journal_bytes) = (Some(true), Some(1 << 20));
     });
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &[]);
+    let mut client = broker.log_in_with_topic(1, &[]);
     let filler = disk.join("taken");
     fs::create_dir(&filler).unwrap();
     fs::write(filler.join("file"), vec![1; DISK_BYTES as usize]).expect_err("it fills the disk");
@@ -159,7 +126,7 @@ fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
     assert_eq!(send_batch_starting_at(&mut client, 0), 58);
     fs::remove_dir_all(&filler).unwrap();
     until("accepted", || send_batch_starting_at(&mut client, 0), |status| *status == 0);
-    assert_eq!(verify_and_count_messages(&mut client), u64::from(MESSAGES_PER_BATCH));
+    assert_eq!(client.verify_messages(0, payload), u64::from(MESSAGES_PER_BATCH));
 }
 
 /// With the journal, a partition gets its directory on first use. The second partition is never
@@ -177,16 +144,8 @@ fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
             (config.journal, config.journal_bytes) =
                 (journal.then_some(true), journal.then_some(4 << 20));
         });
-        let mut client = broker.log_in();
-        create_test_topic(
-            &mut client,
-            2,
-            &crate::messages::options_block(&[("durability", "persisted")]),
-        );
-        let mut send = |number| {
-            crate::messages::send(&mut client, &partition_selector(0), &[&payload(number)]).status()
-                == 0
-        };
+        let mut client = broker.log_in_with_topic(2, &[("durability", "persisted")]);
+        let mut send = |number| client.send_to(0, &[&payload(number)]).status() == 0;
         assert!((0..4).all(&mut send));
         fs::write(disk.join("taken"), vec![1; (mib as usize) << 20])
             .expect_err("it fills the disk");
@@ -200,21 +159,21 @@ fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
             let copy = TestBroker::start_with(move |config| config.data.clone_from(&to));
             let mut client = copy.log_in();
             assert!(
-                verify_and_count_messages(&mut client) >= sent,
+                client.verify_messages(0, payload) >= sent,
                 "{kind}, journal {journal}, {name}"
             );
-            for partition in [0, 1].map(crate::messages::partition_selector) {
-                assert_eq!(crate::messages::send(&mut client, &partition, &["x"]).status(), 0);
+            for partition in [0, 1] {
+                client.send_ok(partition, &["x"]);
             }
         };
-        back_up("running", Default::default());
+        back_up("running");
         // On btrfs a write has failed. Wait for the health checks, which reopen the poisoned
         // partition.
         broker.http().await_metric_increase("corelog_broker_health_checks_total", 4);
-        back_up("reopened", Default::default());
-        assert!(verify_and_count_messages(&mut client) >= sent, "{kind}, journal {journal}");
+        back_up("reopened");
+        assert!(client.verify_messages(0, payload) >= sent, "{kind}, journal {journal}");
         drop((client, broker));
-        back_up("stopped", Default::default());
+        back_up("stopped");
     }
 }
 
@@ -254,6 +213,6 @@ fn a_backup_includes_journaled_batches_that_cannot_be_drained_to_a_full_disk() {
         let copy = TestBroker::start_with(move |config| config.data.clone_from(&backup));
         let mut client = copy.log_in();
         assert_eq!(send_batch_starting_at(&mut client, sent), 0);
-        assert_eq!(verify_and_count_messages(&mut client), sent + u64::from(MESSAGES_PER_BATCH));
+        assert_eq!(client.verify_messages(0, payload), sent + u64::from(MESSAGES_PER_BATCH));
     }
 }

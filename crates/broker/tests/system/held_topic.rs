@@ -5,9 +5,7 @@ use corelog_testkit::wait::until;
 
 use crate::client::Client;
 use crate::launch::temp_dir;
-use crate::messages::{
-    ENCODED_CONSUMER, create_test_topic, options_block, partition_selector, send,
-};
+use crate::messages::ENCODED_CONSUMER;
 use crate::nodes::TestCluster;
 use crate::nodes::leader_client::encode_store_offset;
 use crate::test_broker::TestBroker;
@@ -16,12 +14,9 @@ const NOT_ACCEPTED: u32 = 58;
 
 /// A consumer holds partition 0 until its sends are refused. Partition 1 has no consumer.
 fn check_refusal_and_recovery(mut client: Client) {
-    let options = options_block(&[("segment_size", "1MiB"), ("max_topic_size", "8MiB")]);
-    create_test_topic(&mut client, 2, &options);
+    client.create_test_topic(2, &[("segment_size", "1MiB"), ("max_topic_size", "8MiB")]);
     let payload = "x".repeat(1 << 19);
-    let send_to = |client: &mut Client, number| {
-        send(client, &partition_selector(number), &[&payload]).status()
-    };
+    let send_to = |client: &mut Client, number| client.send_to(number, &[&payload]).status();
     assert_eq!(send_to(&mut client, 0), 0);
     client.execute(161, &encode_store_offset(&ENCODED_CONSUMER, 0)).expect_ok();
     let last = (0..1000).take_while(|_| send_to(&mut client, 0) == 0).count() as u64;

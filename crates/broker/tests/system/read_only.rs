@@ -9,21 +9,13 @@ use corelog_testkit::broker::Process;
 use corelog_testkit::small_disk;
 use corelog_testkit::wait::until;
 
-use crate::launch::{broker_launcher, launcher_without_args, log_in, temp_dir};
-use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, options_block, parse_poll,
-    partition_selector, send,
-};
+use crate::launch::{ExpectExit, broker_launcher, command_on, log_in, temp_dir};
+use crate::messages::{DURABLE_1_MIB_SEGMENTS, PollFrom, parse_poll, poll_body};
 
 fn assert_stored_message_is_served(broker: &Process) {
     let mut client = log_in(broker);
     for (partition, expected) in [(0, vec![(0, "kept".to_owned())]), (1, vec![])] {
-        let poll = || {
-            client.query(
-                100,
-                &encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 9, false),
-            )
-        };
+        let poll = || client.query(100, &poll_body(partition, PollFrom::First, 9));
         // A poll is refused while the partition reopens, and clients retry it.
         let reply = until("an accepted poll", poll, |reply| reply.status() != 58);
         assert_eq!(parse_poll(&reply).messages, expected);
@@ -39,18 +31,10 @@ fn polls_and_backups_continue_on_a_read_only_file_system() {
         let launcher = broker_launcher(&data).flags("--metrics 127.0.0.1:0").args(flags);
         let back_up = |name: &str| {
             let copy = dir.path().join(name);
-            launcher_without_args()
-                .arg("--data")
-                .arg(&data)
-                .arg("backup")
-                .arg(&copy)
-                .run_to_exit()
-                .assert_success();
+            command_on(&data).arg("backup").arg(&copy).expect_exit(0, "");
             assert_stored_message_is_served(&broker_launcher(&copy).start());
         };
-        let send_one = |broker: &Process, text| {
-            send(&mut log_in(broker), &partition_selector(0), &[text]).status()
-        };
+        let send_one = |broker: &Process, text| log_in(broker).send_to(0, &[text]).status();
         let assert_read_only = |broker: Process, name| {
             let refusal = || (send_one(&broker, "refused"), broker.http().get("/ready"));
             until("a remedy", refusal, |(status, (ready, why))| {
@@ -64,7 +48,7 @@ fn polls_and_backups_continue_on_a_read_only_file_system() {
         };
 
         let first = launcher.start();
-        create_test_topic(&mut log_in(&first), 2, &options_block(&[("durability", "persisted")]));
+        log_in(&first).create_test_topic(2, &[("durability", "persisted")]);
         assert_eq!(send_one(&first, "kept"), 0);
         mounted.abort_ext4_journal();
         assert_read_only(first, "reopened");
@@ -92,13 +76,7 @@ fn a_backup_sends_nothing_to_an_abstract_control_socket_bound_by_another_user() 
         UnixListener::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap()
     };
     let listener = std::thread::spawn(bind).join().unwrap();
-    launcher_without_args()
-        .arg("--data")
-        .arg(&data)
-        .arg("backup")
-        .arg(&copy)
-        .run_to_exit()
-        .assert_success();
+    command_on(&data).arg("backup").arg(&copy).expect_exit(0, "");
     listener.set_nonblocking(true).unwrap();
     let (command, _) = listener.accept().expect("the command has checked this socket");
     assert_eq!(std::io::read_to_string(command).unwrap(), "");
@@ -114,26 +92,15 @@ fn evicted_messages_are_served_after_a_restart_on_a_read_only_file_system() {
     let first = launcher.start();
     let payload = "x".repeat(256 << 10);
     let mut client = log_in(&first);
-    create_test_topic(
-        &mut client,
-        1,
-        &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
-    );
-    (0..6).for_each(|_| {
-        assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0)
-    });
+    client.create_test_topic(1, DURABLE_1_MIB_SEGMENTS);
+    (0..6).for_each(|_| client.send_ok(0, &[&payload]));
     first.http().await_metric_value("corelog_tier_evicted_segments_total", 1.0);
     first.terminate();
     mounted.abort_ext4_journal();
     let restarted = launcher.start();
     let mut client = log_in(&restarted);
     for offset in 0..6 {
-        let poll = || {
-            client.query(
-                100,
-                &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(offset), 1, false),
-            )
-        };
+        let poll = || client.query(100, &poll_body(0, PollFrom::Offset(offset), 1));
         let reply = until("an accepted poll", poll, |reply| reply.status() != 58);
         assert!(parse_poll(&reply).messages == [(offset, payload.clone())], "offset {offset}");
     }

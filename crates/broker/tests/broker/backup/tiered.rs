@@ -12,10 +12,7 @@ use corelog_testkit::wait::until;
 
 use super::payload;
 use crate::launch::temp_dir;
-use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, options_block, parse_poll,
-    partition_selector, send,
-};
+use crate::messages::PollFrom;
 use crate::test_broker::TestBroker;
 
 #[test]
@@ -32,10 +29,9 @@ fn backups_report_or_download_evicted_messages_whether_or_not_the_broker_runs() 
         })
     };
     let broker = start(tiered.clone());
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &options_block(&[("segment_size", "1MiB")]));
+    let mut client = broker.log_in_with_topic(1, &[("segment_size", "1MiB")]);
     for offset in 0..60 {
-        assert_eq!(send(&mut client, &partition_selector(0), &[&payload(offset)]).status(), 0);
+        client.send_ok(0, &[&payload(offset)]);
     }
     let first = path("data/streams/0/topics/0/partitions/0/00000000000000000000.log");
     until("evicted", || first.exists(), |exists| !exists);
@@ -57,8 +53,9 @@ fn backups_report_or_download_evicted_messages_whether_or_not_the_broker_runs() 
         let copy = start(Config::new(path(name)));
         let mut client = copy.log_in();
         for offset in 0..60 {
-            let body = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(offset), 1, false);
-            assert!(parse_poll(&client.query(100, &body)).messages == [(offset, payload(offset))]);
+            assert!(
+                client.poll(0, PollFrom::Offset(offset), 1).messages == [(offset, payload(offset))]
+            );
         }
     }
 }
@@ -88,10 +85,9 @@ fn a_backup_fills_the_holes_of_uploaded_segments_from_the_bucket_or_fails() {
     let broker = TestBroker::start_with(move |config| {
         (config.data, config.tier) = (source.data.clone(), source.tier.clone());
     });
-    let mut client = broker.log_in();
-    create_test_topic(&mut client, 1, &options_block(&[("segment_size", "1MiB")]));
+    let mut client = broker.log_in_with_topic(1, &[("segment_size", "1MiB")]);
     for offset in 0..160 {
-        assert_eq!(send(&mut client, &partition_selector(0), &[&payload(offset)]).status(), 0);
+        client.send_ok(0, &[&payload(offset)]);
     }
     let published = || {
         let mut names = fs::read_dir(path("cold")).ok()?.flatten().map(|it| it.file_name());

@@ -1,25 +1,20 @@
 //! Which clients may act for a consumer group, on a standalone broker and in a single-node cluster.
 
 use crate::accounts::{USER_PASSWORD, create_user, encode_permissions, set_permissions};
-use crate::client::{Client, PASSWORD, encode_name, encode_string_id, join};
+use crate::client::{Client, PASSWORD, join};
 use crate::messages::{
-    PollFrom, create_test_topic, encode_poll, encode_topic_path, parse_poll, partition_selector,
-    send,
+    PollFrom, encode_group_creation, encode_poll, encoded_group_path, parse_poll,
 };
 use crate::nodes::TestCluster;
 use crate::nodes::leader_client::{
     ENCODED_GROUP_CONSUMER, encode_consumer_offset_path, encode_store_offset,
 };
 
-fn encoded_group_path() -> Vec<u8> {
-    join([&encode_topic_path(), &encode_string_id("g")])
-}
-
 fn create_topic_and_group(nodes: &TestCluster) -> Client {
     let mut root = nodes.log_in(0);
-    create_test_topic(&mut root, 1, &[]);
-    send(&mut root, &partition_selector(0), &["a", "b", "c", "d"]);
-    root.execute(139, &join([&encode_topic_path(), &encode_name("g")])).expect_ok();
+    root.create_test_topic(1, &[]);
+    root.send_to(0, &["a", "b", "c", "d"]);
+    root.execute(139, &encode_group_creation()).expect_ok();
     root
 }
 
@@ -34,7 +29,7 @@ fn setting_an_empty_groups_offset_needs_manage_topic_and_is_denied_to_expelled_m
     let mut root = create_topic_and_group(&nodes);
     create_user(&mut root, "ada", &encode_permissions(&["t.read_topic"], 0, 0)).expect_ok();
     let mut ada = Client::connect(nodes.client_address(0));
-    ada.log_in_with("1.0", &["ada", USER_PASSWORD]).expect_ok();
+    ada.log_in_as(&["ada", USER_PASSWORD]).expect_ok();
     assert_eq!(store_group_offset(&mut ada, 1), 20);
     let manage = encode_permissions(&["t.manage_topic"], 0, 0);
     set_permissions(&mut root, "ada", &manage);
@@ -105,7 +100,7 @@ fn a_connection_can_poll_as_a_group_member_after_attaching_to_the_same_users_ses
     assert_eq!(second.query(14, &other_session).status(), 58);
     create_user(&mut member, "other", &encode_permissions(&["read_streams"], 0, 0)).expect_ok();
     let mut other_user = Client::connect(nodes.client_address(0));
-    other_user.log_in_with("1.0", &["other", USER_PASSWORD]).expect_ok();
+    other_user.log_in_as(&["other", USER_PASSWORD]).expect_ok();
     assert_eq!(other_user.query(14, &route[..32]).status(), 58);
     assert_eq!(second.query(14, &route[..32]).status(), 0);
     assert_eq!(parse_poll(&second.query(104, &poll)).messages.len(), 2);

@@ -5,8 +5,8 @@ use std::fs;
 use corelog_testkit::wait::until;
 
 use crate::client::{Client, PASSWORD, encode_name, encode_string_id, join};
-use crate::launch::{PASSWORD_VARIABLE, broker_launcher};
-use crate::messages::{ENCODED_CONSUMER, options_block};
+use crate::launch::{ExpectExit, PASSWORD_VARIABLE, broker_launcher};
+use crate::messages::ENCODED_CONSUMER;
 use crate::nodes::TestCluster;
 use crate::nodes::segments::{LARGE_PAYLOAD_BYTES, segment_paths};
 use crate::test_broker::TestBroker;
@@ -43,7 +43,7 @@ fn the_old_variable_does_not_restore_a_root_password_that_a_cluster_has_changed(
         nodes.start_and_bootstrap(1);
         if is_reset {
             let reset = nodes.cluster_command_launcher(0, &["reset-password"]);
-            reset.env(PASSWORD_VARIABLE, "new").run_to_exit().assert_success();
+            reset.env(PASSWORD_VARIABLE, "new").expect_exit(0, "");
         } else {
             let body =
                 join([&encode_string_id("iggy"), &encode_name(PASSWORD), &encode_name("new")]);
@@ -144,7 +144,7 @@ fn a_single_node_cluster_reuses_no_offset_after_the_loss_of_a_directory_is_accep
 fn a_poll_of_a_segment_truncated_to_zero_bytes_fails_and_counts_as_a_corrupt_read() {
     let mut nodes = TestCluster::new();
     nodes.start_and_bootstrap(1);
-    nodes.create_test_topic(1, &options_block(&[("segment_size", "1MiB")]));
+    nodes.create_test_topic(1, &[("segment_size", "1MiB")]);
     nodes.send_messages(0..10, LARGE_PAYLOAD_BYTES);
     nodes.stop(0);
     nodes.start(0);

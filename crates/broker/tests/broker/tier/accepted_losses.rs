@@ -8,7 +8,7 @@ use corelog::repair::find_losses;
 use corelog::{Engine, Poll};
 use tempfile::TempDir;
 
-use crate::launch::{launcher_without_args, temp_dir};
+use crate::launch::{ExpectExit, launcher_without_args, temp_dir};
 
 /// Returns a data directory with the offsets 0 to 5, of which the inspector has removed 2 and 3.
 fn repaired_directory() -> TempDir {
@@ -34,7 +34,7 @@ fn the_losses_command_names_what_a_repair_removed_and_succeeds() {
     let dir = repaired_directory();
     for command in ["losses", "losses --full", "losses --accept all --yes"] {
         let exit = launcher_without_args().flags(command).arg("--data").arg(dir.path());
-        let output = exit.run_to_exit().assert_success().combined_output();
+        let output = exit.expect_exit(0, "").combined_output();
         for expected in ["0/0/0:2-3", "2 to 3 (2 in all)", "No unresolved loss"] {
             assert!(output.contains(expected), "{command}: {output}");
         }

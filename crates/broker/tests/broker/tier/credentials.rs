@@ -8,6 +8,7 @@ use corelog_testkit::wait::until;
 use super::TierFixture;
 use crate::accounts::{USER_PASSWORD, create_user};
 use crate::client::Client;
+use crate::launch::ExpectExit;
 
 #[test]
 fn lost_or_damaged_user_and_password_files_are_reported_and_restored_at_the_next_start() {
@@ -35,7 +36,7 @@ fn lost_or_damaged_user_and_password_files_are_reported_and_restored_at_the_next
         }
         run = fixture.start_broker("data", "");
         assert_eq!(contents(), before);
-        Client::connect(run.listen).log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
+        Client::connect(run.listen).log_in_as(&["alice", USER_PASSWORD]).expect_ok();
     }
 }
 
@@ -49,7 +50,7 @@ fn a_lost_catalog_fails_readiness_and_names_the_remedy() {
     run.await_tier_metric("catalog_outdated", 1);
     run.http.await_status_and_body("/ready", 503, "tier restore");
     run.process.await_log("tier_catalog_outdated");
-    fixture.restore_command("new").run_to_exit().assert_success();
+    fixture.restore_command("new").expect_exit(0, "");
     drop(run);
     assert_eq!(fixture.start_broker("new", "").verify_messages_and_get_end_offset(0), 4);
 }

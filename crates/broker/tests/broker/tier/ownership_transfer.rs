@@ -3,54 +3,30 @@
 use std::fs;
 use std::process::Command;
 
-use super::{AWS_KEYS, RunningBroker, TierFixture};
+use super::{RunningBroker, TierFixture};
 use crate::accounts::{USER_PASSWORD, create_user};
 use crate::client::Client;
-use crate::launch::launcher_without_args;
-use crate::messages::{create_test_topic, options_block, partition_selector, send};
-
-/// Runs a command on the directory `data`, and checks its exit status and part of its output.
-/// Returns the output.
-#[track_caller]
-pub(super) fn assert_command_result(
-    fixture: &TierFixture,
-    data: &str,
-    flags: &str,
-    status: i32,
-    expected: &str,
-) -> String {
-    let exit = launcher_without_args()
-        .working_dir(&fixture.dir)
-        .args(["--data", data])
-        .envs(&[("CORELOG_TIER", &fixture.bucket_url), ("CORELOG_SHARDS", "1")])
-        .flags(flags)
-        .envs(&AWS_KEYS)
-        .run_to_exit()
-        .assert_code_and_output(status, expected);
-    assert!(!exit.combined_output().contains("tier_not_configured"), "{exit}");
-    exit.combined_output()
-}
 
 #[test]
 fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over() {
     let fixture = TierFixture::new();
     let mut former = fixture.start_with_evicted_messages(6);
-    assert_command_result(&fixture, "data", "backup backup", 0, "backup");
+    fixture.run("backup backup", 0, "backup");
     for command in ["tier hand-over", "tier take-over"] {
-        assert_command_result(&fixture, "data", command, 1, "stop the broker");
+        fixture.run(command, 1, "stop the broker");
     }
     former.send_messages(6..10);
     create_user(&mut former.client, "alice", &[0]).expect_ok();
     drop(former);
-    assert_command_result(&fixture, "data", "tier hand-over", 0, "0 of 1 partitions verified");
-    assert_command_result(&fixture, "drill", "tier restore --read-only", 0, "next offset 10");
+    fixture.run("tier hand-over", 0, "0 of 1 partitions verified");
+    fixture.run_on("drill", "tier restore --read-only", 0, "next offset 10");
     assert_eq!(fixture.start_broker("drill", "").verify_messages_and_get_end_offset(0), 10);
-    assert_command_result(&fixture, "data", "tier hand-over", 0, "all 1 partitions");
+    fixture.run("tier hand-over", 0, "all 1 partitions");
 
-    assert_command_result(&fixture, "backup", "tier hand-over", 1, "tier take-over");
-    assert_command_result(&fixture, "backup", "tier take-over", 0, "at offset 6, next offset 10");
+    fixture.run_on("backup", "tier hand-over", 1, "tier take-over");
+    fixture.run_on("backup", "tier take-over", 0, "at offset 6, next offset 10");
     let mut owner = fixture.start_broker("backup", "");
-    Client::connect(owner.listen).log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
+    Client::connect(owner.listen).log_in_as(&["alice", USER_PASSWORD]).expect_ok();
     owner.send_messages(10..15);
     owner.await_tier_metric_above("uploaded_segments_total", 0);
     owner.http.await_status_and_body("/ready", 200, "");
@@ -60,14 +36,8 @@ fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over(
     // Make the former owner diverge by writing offset 10, which the new owner has already used. It
     // accepts that send only with tiering off.
     fixture.start_broker("data", "--tier off").send_messages(10..11);
-    assert_command_result(&fixture, "data", "tier take-over", 1, "differs from offset 10");
-    assert_command_result(
-        &fixture,
-        "data",
-        "tier take-over --keep-local",
-        0,
-        "kept the local messages from offset 10",
-    );
+    fixture.run("tier take-over", 1, "differs from offset 10");
+    fixture.run("tier take-over --keep-local", 0, "kept the local messages from offset 10");
     assert_eq!(fixture.start_broker("data", "").verify_messages_and_get_end_offset(0), 11);
 }
 
@@ -75,16 +45,16 @@ fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over(
 fn a_backup_older_than_the_bucket_refuses_sends_until_it_takes_the_bucket_over() {
     let fixture = TierFixture::new();
     let mut former = fixture.start_with_evicted_messages(5);
-    assert_command_result(&fixture, "data", "backup backup", 0, "backup");
+    fixture.run("backup backup", 0, "backup");
     former.send_messages(5..9);
     former.await_tier_metric("evicted_segments_total", 2);
     drop(former);
     let mut older = fixture.start_broker("backup", "");
     older.await_tier_metric("fenced", 1);
-    assert_ne!(send(&mut older.client, &partition_selector(0), &["refused"]).status(), 0);
+    assert_ne!(older.client.send_to(0, &["refused"]).status(), 0);
     older.http.await_status_and_body("/ready", 503, "the bucket holds later messages");
     drop(older);
-    assert_command_result(&fixture, "backup", "tier take-over", 0, "next offset 8");
+    fixture.run_on("backup", "tier take-over", 0, "next offset 8");
     let mut owner = fixture.start_broker("backup", "");
     owner.send_messages(8..9);
     assert_eq!(owner.verify_messages_and_get_end_offset(0), 9);
@@ -93,9 +63,8 @@ fn a_backup_older_than_the_bucket_refuses_sends_until_it_takes_the_bucket_over()
 #[test]
 fn a_copy_does_not_fence_the_running_broker_and_only_the_owner_accepts_sends() {
     let fixture = TierFixture::new();
-    let is_refused = |broker: &mut RunningBroker| {
-        send(&mut broker.client, &partition_selector(0), &["refused"]).status() != 0
-    };
+    let is_refused =
+        |broker: &mut RunningBroker| broker.client.send_to(0, &["refused"]).status() != 0;
     let mut original = fixture.start_with_evicted_messages(5);
     let paths = ["data", "copy"].map(|name| fixture.path(name));
     assert!(Command::new("cp").arg("-a").args(paths).status().unwrap().success());
@@ -109,21 +78,21 @@ fn a_copy_does_not_fence_the_running_broker_and_only_the_owner_accepts_sends() {
     assert!(!copy.process.log().contains("tier_started"));
     drop((original, copy));
 
-    assert_command_result(&fixture, "drill", "tier restore --read-only", 0, "next offset 8");
+    fixture.run_on("drill", "tier restore --read-only", 0, "next offset 8");
     let mut drill = fixture.start_broker("drill", "");
     drill.http.await_status_and_body("/ready", 200, "");
     assert!(is_refused(&mut drill));
-    assert_command_result(&fixture, "new", "tier restore", 0, "next offset 8");
+    fixture.run_on("new", "tier restore", 0, "next offset 8");
     fixture.start_broker("data", "").process.await_log("tier_fenced");
     let mut fenced = fixture.start_broker("data", "--tier off");
     fenced.http.await_status_and_body("/ready", 503, "tier take-over");
     assert!(is_refused(&mut fenced));
     for data in ["data", "drill"] {
-        assert_command_result(&fixture, data, "tier confirm", 1, "tier take-over");
+        fixture.run_on(data, "tier confirm", 1, "tier take-over");
         assert!(!fixture.path(data).join("tier-confirm").exists());
     }
-    assert_command_result(&fixture, "data", "tier claim", 0, "Recorded");
-    assert_command_result(&fixture, "data", "tier confirm", 0, "Recorded");
+    fixture.run("tier claim", 0, "Recorded");
+    fixture.run("tier confirm", 0, "Recorded");
 }
 
 #[test]
@@ -137,10 +106,10 @@ fn tier_commands_with_invalid_flags_or_no_data_directory_fail_and_create_no_file
         "tier restore --keep-local",
         "tier hand-over tier take-over",
     ] {
-        assert_command_result(&fixture, "data", flags, 2, "Usage");
+        fixture.run(flags, 2, "Usage");
     }
     for command in ["tier hand-over", "tier take-over"] {
-        assert_command_result(&fixture, "data", command, 1, "check --data");
+        fixture.run(command, 1, "check --data");
     }
     assert_eq!(fs::read_dir(fixture.path("")).unwrap().count(), 0);
 }
@@ -149,7 +118,7 @@ fn tier_commands_with_invalid_flags_or_no_data_directory_fail_and_create_no_file
 fn a_self_contained_backup_needs_no_bucket() {
     let mut fixture = TierFixture::new();
     drop(fixture.start_with_evicted_messages(6));
-    assert_command_result(&fixture, "data", "backup backup", 0, "backup");
+    fixture.run("backup backup", 0, "backup");
     assert!(fixture.path("data/catalog.tier").exists());
     fixture.bucket_url = fixture.path("empty").display().to_string();
     assert_eq!(fixture.start_broker("backup", "").verify_messages_and_get_end_offset(0), 6);
@@ -166,26 +135,20 @@ fn a_new_data_directory_with_a_non_empty_bucket_refuses_sends_until_it_is_restor
     let broken = fixture.path("broken").display().to_string();
     let url = std::mem::replace(&mut fixture.bucket_url, broken);
     let mut new = fixture.start_broker("new", "--journal");
-    create_test_topic(&mut new.client, 1, &options_block(&[]));
+    new.client.create_test_topic(1, &[]);
     create_user(&mut new.client, "alice", &[0]).expect_ok();
-    assert_eq!(
-        send(&mut new.client, &partition_selector(0), &["early"]).status(),
-        STATUS_NOT_ACCEPTED
-    );
+    assert_eq!(new.client.send_to(0, &["early"]).status(), STATUS_NOT_ACCEPTED);
     drop(new);
 
     fixture.bucket_url = url;
     let mut new = fixture.start_broker("new", "--journal");
-    assert_eq!(
-        send(&mut new.client, &partition_selector(0), &["early"]).status(),
-        STATUS_NOT_ACCEPTED
-    );
+    assert_eq!(new.client.send_to(0, &["early"]).status(), STATUS_NOT_ACCEPTED);
     new.process.await_log("run `corelog-broker tier restore` with the same --data");
     new.http.await_status_and_body("/ready", 503, "tier restore");
     drop(new);
-    assert_command_result(&fixture, "new", "tier restore", 0, "next offset 4");
+    fixture.run_on("new", "tier restore", 0, "next offset 4");
     assert!(!fixture.path("new/users").exists() && fixture.path("new/users.old-1").exists());
-    assert_command_result(&fixture, "new", "tier restore", 1, "is not empty");
+    fixture.run_on("new", "tier restore", 1, "is not empty");
     let mut new = fixture.start_broker("new", "");
     new.send_messages(4..5);
     assert_eq!(new.verify_messages_and_get_end_offset(0), 5);

@@ -8,10 +8,8 @@ use std::os::unix::fs::symlink;
 use corelog_storage::Condition;
 use corelog_testkit::wait::until;
 
-use super::ownership_transfer::assert_command_result;
 use super::{AWS_KEYS, RunningBroker, TierFixture, poll_body_from, quarter_segment_payload};
 use crate::launch::launcher_without_args;
-use crate::messages::{partition_selector, send};
 
 const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
 const JOURNAL_FLAGS: &str = "--journal --journal-bytes 1MiB";
@@ -67,13 +65,7 @@ fn put_partition_in_condition(fixture: &TierFixture, condition: Condition) {
     let mut broker = fixture.start_with_evicted_messages(5);
     let partition = fixture.path(PARTITION_DIR);
     if let Condition::RestoredBackup | Condition::Diverged | Condition::BehindBucket = condition {
-        assert_command_result(
-            fixture,
-            "data",
-            "backup --refer-to-bucket older",
-            0,
-            "backup complete",
-        );
+        fixture.run("backup --refer-to-bucket older", 0, "backup complete");
         broker.send_messages(5..9);
         broker.await_tier_metric("evicted_segments_total", 2);
     }
@@ -109,18 +101,12 @@ fn apply_remedy(fixture: &TierFixture, condition: Condition, remedy: &str) {
     match remedy {
         "consumer_offsets" => fs::remove_file(fixture.path(PARTITION_DIR).join(remedy)).unwrap(),
         "tier take-over" if condition == Condition::Diverged => {
-            assert_command_result(fixture, "data", remedy, 1, "--keep-local");
-            assert_command_result(
-                fixture,
-                "data",
-                "tier take-over --keep-local",
-                0,
-                "kept the local messages",
-            );
+            fixture.run(remedy, 1, "--keep-local");
+            fixture.run("tier take-over --keep-local", 0, "kept the local messages");
         }
-        "tier take-over" => _ = assert_command_result(fixture, "data", remedy, 0, "next offset 8"),
+        "tier take-over" => _ = fixture.run(remedy, 0, "next offset 8"),
         "corelog-broker losses" => {
-            assert_command_result(fixture, "data", "losses --accept all --yes", 0, "Accepted");
+            fixture.run("losses --accept all --yes", 0, "Accepted");
         }
         _ => {}
     }
@@ -156,11 +142,7 @@ fn run_commands_and_collect_unexpected_results(
                 (status == 200, Some(text))
             }
             PollEvicted => (client.query(100, &poll_body_from(0)).status() == 0, None),
-            Send => (
-                send(&mut client, &partition_selector(0), &[&quarter_segment_payload(0)]).status()
-                    == 0,
-                None,
-            ),
+            Send => (client.send_to(0, &[&quarter_segment_payload(0)]).status() == 0, None),
             Backup => cli(&format!("backup backup-{}", failing.len())),
             Scrub if must_fail => (cli("scrub").0, None),
             Scrub => cli("scrub"),

@@ -12,7 +12,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 use tempfile::TempDir;
 
 use super::TestCertificate;
-use crate::launch::{broker_launcher, temp_dir, unique_address};
+use crate::launch::{ExpectExit, broker_launcher, temp_dir, unique_address};
 
 const TLS_FLAGS: &str = "--tls-cert live/cert.pem --tls-key live/key.pem";
 const CERT_EXPIRY_METRIC: &str = "corelog_broker_tls_certificate_expiry_timestamp_seconds";
@@ -140,7 +140,7 @@ fn a_malformed_chain_is_refused() {
         let launcher = broker_launcher("data")
             .working_dir(&dir)
             .flags("--tls-cert cert.pem --tls-key key.pem");
-        launcher.arg("print-config").run_to_exit().assert_code_and_output(1, expected);
+        launcher.arg("print-config").expect_exit(1, expected);
     }
 }
 

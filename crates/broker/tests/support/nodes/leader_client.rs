@@ -9,10 +9,10 @@ use std::ops::Range;
 use corelog_testkit::wait::until;
 
 use super::TestCluster;
-use crate::client::{Client, PASSWORD, Reply, encode_name, encode_string_id, join};
+use crate::client::{Client, PASSWORD, Reply, encode_name, join};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, encode_batch, encode_poll, encode_send,
-    encode_topic_path, parse_poll, partition_selector,
+    PollFrom, PollReply, STREAM, TOPIC, encode_create_topic, encode_topic_path, options_block,
+    parse_poll, poll_body, poll_to_end, send_body,
 };
 
 pub(crate) const STATUS_NOT_ACCEPTED: u32 = 58;
@@ -55,12 +55,7 @@ pub(crate) fn try_send(
     partition: u32,
     payload: &str,
 ) -> Result<(), RetryableError> {
-    try_write_operation(
-        client,
-        160,
-        &encode_send(&partition_selector(partition), 1, &encode_batch(&[payload])),
-    )?
-    .expect_ok();
+    try_write_operation(client, 160, &send_body(partition, payload))?.expect_ok();
     Ok(())
 }
 
@@ -134,6 +129,10 @@ impl TestCluster {
         self.retry_with_leader_client(|client| classify_reply(client.try_query(code, body)))
     }
 
+    fn poll(&self, partition: u32, from: PollFrom, count: u32) -> PollReply {
+        parse_poll(&self.query(100, &poll_body(partition, from, count)))
+    }
+
     /// Applies a change through the leader. It must succeed, unless it retries an attempt whose
     /// outcome is unknown.
     pub(crate) fn execute_on_leader(&self, operation: u8, body: &[u8]) {
@@ -146,17 +145,10 @@ impl TestCluster {
     }
 
     /// Creates the stream and the topic.
-    pub(crate) fn create_test_topic(&self, partitions: u32, options: &[u8]) {
+    pub(crate) fn create_test_topic(&self, partitions: u32, options: &[(&str, &str)]) {
         self.execute_on_leader(128, &encode_name(STREAM));
-        self.execute_on_leader(
-            132,
-            &join([
-                &encode_string_id(STREAM),
-                &partitions.to_le_bytes(),
-                &encode_name(TOPIC),
-                options,
-            ]),
-        );
+        let options = options_block(options);
+        self.execute_on_leader(132, &encode_create_topic(STREAM, partitions, TOPIC, &options));
     }
 
     /// Commits a Raft entry that does not affect the test topic, by creating an unrelated stream.
@@ -175,8 +167,7 @@ impl TestCluster {
             // The connection closed, so the send may or may not be committed later. Committing a
             // later Raft entry decides that, and the poll then shows whether to send again.
             self.commit_dummy_raft_entry();
-            let poll = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(offset), 1, false);
-            if !parse_poll(&self.query(100, &poll)).messages.is_empty() {
+            if !self.poll(0, PollFrom::Offset(offset), 1).messages.is_empty() {
                 return;
             }
         }
@@ -192,24 +183,10 @@ impl TestCluster {
 
     /// Polls from `next` until an error or an empty reply. Returns the offsets received and the
     /// last status.
-    pub(crate) fn poll_offsets_and_final_status(&self, mut next: u64) -> (Vec<u64>, u32) {
-        let mut offsets = Vec::new();
-        loop {
-            let reply = self.query(
-                100,
-                &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(next), 10, false),
-            );
-            let messages =
-                if reply.status() == 0 { parse_poll(&reply).messages } else { Vec::new() };
-            if messages.is_empty() {
-                return (offsets, reply.status());
-            }
-            for (offset, payload) in messages {
-                assert!(payload.starts_with(&payload_prefix(offset)));
-                offsets.push(offset);
-                next = offset + 1;
-            }
-        }
+    pub(crate) fn poll_offsets_and_final_status(&self, next: u64) -> (Vec<u64>, u32) {
+        let (messages, status) = poll_to_end(0, next, |body| self.query(100, body));
+        assert!(messages.iter().all(|(offset, text)| text.starts_with(&payload_prefix(*offset))));
+        (messages.into_iter().map(|(offset, _)| offset).collect(), status)
     }
 
     /// Asserts that the leader becomes ready, and serves exactly these offsets, as
@@ -226,9 +203,7 @@ impl TestCluster {
 
     /// The first eight characters of each message.
     pub(crate) fn poll_payload_prefixes(&self) -> Vec<String> {
-        let all = parse_poll(
-            &self.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 100, false)),
-        );
+        let all = self.poll(0, PollFrom::First, 100);
         all.messages.into_iter().map(|(_, payload)| payload.chars().take(8).collect()).collect()
     }
 

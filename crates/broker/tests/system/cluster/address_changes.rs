@@ -36,7 +36,7 @@ fn nodes_restarted_on_each_others_ports_update_their_addresses_even_with_one_nod
     nodes.start_all(0..2);
     await_members_at_current_addresses(&nodes, &ids[..2]);
     nodes.start(2);
-    nodes.run_cluster_command(0, &["add", &nodes.peer_listen_address(2)]).unwrap();
+    nodes.add(0, 2).unwrap();
     nodes.await_all_caught_up();
     await_members_at_current_addresses(&nodes, &ids[..3]);
     nodes.assert_serves(0..3);
@@ -53,9 +53,7 @@ fn cluster_add_records_new_addresses_without_a_leader() {
     (0..2).for_each(|node| nodes.kill(node));
     nodes.port_offsets = [5, 6, 7, 8, 9];
     nodes.start_all(0..3);
-    (0..3).for_each(|node| {
-        drop(nodes.run_cluster_command(2, &["add", &nodes.peer_listen_address(node)]).unwrap())
-    });
+    (0..3).for_each(|node| drop(nodes.add(2, node).unwrap()));
     nodes.await_all_caught_up();
     await_members_at_current_addresses(&nodes, &ids[..3]);
     nodes.assert_serves(0..3);
@@ -71,6 +69,6 @@ fn cluster_add_can_be_sent_to_the_node_that_has_moved() {
     nodes.port_offsets[2] = 7;
     nodes.start(2);
     nodes.await_unready(2, "if this node has moved, `add` it");
-    nodes.run_cluster_command(2, &["add", &nodes.peer_listen_address(2)]).unwrap();
+    nodes.add(2, 2).unwrap();
     await_members_at_current_addresses(&nodes, &ids);
 }

@@ -8,8 +8,8 @@ use super::links::NetworkProxies;
 use crate::accounts::create_user;
 use crate::client::{Client, Reply, encode_name, encode_string_id, join};
 use crate::messages::{
-    ENCODED_CONSUMER, PollFrom, create_test_topic, encode_batch, encode_poll, encode_send,
-    encode_topic_path, parse_poll, partition_selector, send,
+    ENCODED_CONSUMER, PollFrom, encode_group_creation, encode_poll, encoded_group_path, parse_poll,
+    poll_body, send_body,
 };
 use crate::nodes::TestCluster;
 use crate::nodes::leader_client::{
@@ -37,8 +37,8 @@ fn a_standalone_broker_becomes_a_cluster_and_all_state_survives_a_failover() {
     let large = "L".repeat(100_000);
     nodes.start_with(0, &["--journal"]);
     let mut client = nodes.log_in(0);
-    create_test_topic(&mut client, 2, &[]);
-    send(&mut client, &partition_selector(0), &["before", &large]).expect_ok();
+    client.create_test_topic(2, &[]);
+    client.send_to(0, &["before", &large]).expect_ok();
     client.execute(161, &encode_store_offset(&ENCODED_CONSUMER, 1)).expect_ok();
     create_user(&mut client, "early", &[0]).expect_ok();
     nodes.stop(0);
@@ -91,13 +91,13 @@ fn a_standalone_broker_becomes_a_cluster_and_all_state_survives_a_failover() {
 #[test]
 fn a_follower_names_the_leader_and_refuses_all_but_pings() {
     let nodes = super::form_cluster(&[]);
-    nodes.execute_on_leader(139, &join([&encode_topic_path(), &encode_name("g")]));
+    nodes.execute_on_leader(139, &encode_group_creation());
     nodes.await_all_caught_up();
     let mut clients = [0, 1, 2].map(|node| nodes.log_in(node));
     let node = nodes.other_running_nodes(nodes.await_leader())[0];
     let follower = &mut clients[node];
     let replies = [
-        send(follower, &partition_selector(0), &["refused"]),
+        follower.send_to(0, &["refused"]),
         follower.query(201, &[]),
         follower.execute(128, &encode_name("s")),
         follower.execute(161, &encode_store_offset(&ENCODED_GROUP_CONSUMER, 0)),
@@ -160,8 +160,8 @@ fn uncommitted_writes_are_not_acknowledged_or_visible_and_are_rolled_back() {
     nodes.await_all_caught_up();
     // Drop large batches between the nodes. Heartbeats still get through, so the leader keeps
     // serving, but neither the Raft entry of a large batch nor any later entry can be committed.
-    links.change_conditions(|conditions| conditions.closes_connections_on_large_batches = true);
-    let large = encode_send(&partition_selector(0), 1, &encode_batch(&[&"X".repeat(100_000)]));
+    links.drop_large_batches(true);
+    let large = send_body(0, &"X".repeat(100_000));
     let (old, waiting) = nodes.retry_on_leader(|leader| {
         let producer = send_uncommittable_request(&nodes, leader, (160, &large), 2.0)?;
         let consumer = send_uncommittable_request(
@@ -170,7 +170,7 @@ fn uncommitted_writes_are_not_acknowledged_or_visible_and_are_rolled_back() {
             (161, &encode_store_offset(&ENCODED_CONSUMER, 1)),
             4.0,
         )?;
-        let poll = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 100, false);
+        let poll = poll_body(0, PollFrom::First, 100);
         let reply = classify_reply(nodes.try_log_in(leader)?.try_query(100, &poll))?;
         assert_eq!(parse_poll(&reply).messages.len(), 2);
         Ok((leader, [producer, consumer]))
@@ -182,11 +182,11 @@ fn uncommitted_writes_are_not_acknowledged_or_visible_and_are_rolled_back() {
         classify_reply(client.try_receive()).unwrap_err();
     }
     nodes.await_unready(old, "no majority");
-    let poll = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 100, false);
+    let poll = poll_body(0, PollFrom::First, 100);
     assert_eq!(reader.query(100, &poll).status(), 58);
     nodes.stop(old);
 
-    links.change_conditions(|conditions| conditions.closes_connections_on_large_batches = false);
+    links.drop_large_batches(false);
     nodes.start_all(others);
     nodes.send_exactly_once(2, "three");
     nodes.start(old);
@@ -203,7 +203,7 @@ fn uncommitted_writes_are_not_acknowledged_or_visible_and_are_rolled_back() {
 fn cluster_with_consumer_group() -> TestCluster {
     let nodes = super::form_cluster(&[]);
     nodes.send_messages(0..3, 10);
-    nodes.execute_on_leader(139, &join([&encode_topic_path(), &encode_name("g")]));
+    nodes.execute_on_leader(139, &encode_group_creation());
     nodes
 }
 
@@ -213,12 +213,7 @@ fn offsets_auto_committed_on_a_group_members_second_connection_survive_a_failove
     let leader = nodes.retry_on_leader(|leader| {
         let mut member = nodes.try_log_in(leader)?;
         let mut second = nodes.try_log_in(leader)?;
-        try_write_operation(
-            &mut member,
-            148,
-            &join([&encode_topic_path(), &encode_string_id("g")]),
-        )?
-        .expect_ok();
+        try_write_operation(&mut member, 148, &encoded_group_path())?.expect_ok();
         let poll = encode_poll(&ENCODED_GROUP_CONSUMER, Some(0), PollFrom::Offset(0), 2, true);
         let route = classify_reply(member.try_query(103, &poll))?.body;
         assert_eq!(classify_reply(second.try_query(14, &route[..32]))?.status(), 0);

@@ -7,7 +7,6 @@ use corelog_testkit::small_disk::run_command;
 use corelog_testkit::wait::until;
 
 use super::form_cluster;
-use crate::messages::options_block;
 use crate::nodes::TestCluster;
 use crate::nodes::segments::{
     LARGE_PAYLOAD_BYTES, PARTITION_DIR, await_message_in_segment, flip_bit_in_message,
@@ -138,12 +137,7 @@ fn check_replacing_the_only_intact_node(checkpoint: &'static str) {
     }
     fs::remove_dir_all(nodes.data_dir(2)).unwrap();
     nodes.start_all(0..3);
-    nodes
-        .run_cluster_command(
-            0,
-            &["replace", &nodes.peer_listen_address(2), &nodes.peer_listen_address(2)],
-        )
-        .unwrap();
+    nodes.replace(0, 2, 2).unwrap();
     nodes.remove_all_members_except(2);
     assert_eq!(nodes.poll_offsets_and_final_status(0), ((0..5).collect(), 4011));
     assert_eq!(nodes.poll_offsets_and_final_status(6), ((6..10).collect(), 0));
@@ -188,7 +182,7 @@ fn check_repair_from_a_peers_quarantine(is_checkpointed: bool) {
     }
     nodes.start(0);
     nodes.bootstrap_running_nodes(3);
-    nodes.create_test_topic(1, &options_block(&[("segment_size", "4MiB")]));
+    nodes.create_test_topic(1, &[("segment_size", "4MiB")]);
     nodes.send_messages(0..1, LARGE_PAYLOAD_BYTES);
     nodes.await_all_caught_up();
     nodes.stop(2);

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use corelog_testkit::wait::until;
 
 use crate::nodes::TestCluster;
+use crate::nodes::leader_client::{RetryableError, payload_prefix, try_send};
+use crate::nodes::segments::{LARGE_PAYLOAD_BYTES, await_message_in_segment};
 
 /// The maximum length of a control message, such as a heartbeat. Anything longer is treated as a
 /// batch.
@@ -87,6 +89,42 @@ impl NetworkProxies {
 
     pub(super) fn change_conditions(&self, change: impl FnOnce(&mut NetworkConditions)) {
         change(&mut self.0.lock().unwrap());
+    }
+
+    /// Sets whether a connection is closed as soon as it carries a large batch.
+    pub(super) fn drop_large_batches(&self, drops: bool) {
+        self.change_conditions(|it| it.closes_connections_on_large_batches = drops);
+    }
+
+    /// Cuts the leader's links, and has it store a send that it cannot commit. Returns that node.
+    pub(super) fn isolate_leader_with_uncommitted_send(&self, nodes: &TestCluster) -> usize {
+        const UNCOMMITTED_MESSAGE_NUMBER: u64 = 99;
+        self.drop_large_batches(true);
+        let payload = payload_prefix(UNCOMMITTED_MESSAGE_NUMBER) + &"x".repeat(LARGE_PAYLOAD_BYTES);
+        let node = nodes.retry_on_leader(|leader| {
+            let mut client = nodes.try_log_in(leader)?;
+            // The leader's leadership lease is still valid just after its links are cut, so it accepts
+            // and stores the send. It cannot commit it, and later closes the connection.
+            let links = nodes.other_running_nodes(leader).iter().map(|to| (leader, *to)).collect();
+            self.change_conditions(|it| it.disconnected_node_pairs = links);
+            match try_send(&mut client, 0, &payload).unwrap_err() {
+                RetryableError::ConnectionClosed => Ok(leader),
+                refusal => {
+                    self.change_conditions(|it| it.disconnected_node_pairs.clear());
+                    Err(refusal)
+                }
+            }
+        });
+        await_message_in_segment(&nodes.data_dir(node), UNCOMMITTED_MESSAGE_NUMBER);
+        node
+    }
+
+    /// Ends the faults of [`NetworkProxies::isolate_leader_with_uncommitted_send`].
+    pub(super) fn reconnect_all(&self) {
+        self.change_conditions(|it| {
+            it.disconnected_node_pairs.clear();
+            it.closes_connections_on_large_batches = false;
+        });
     }
 
     pub(super) fn connections_opened(&self) -> usize {

@@ -7,15 +7,8 @@ use crate::nodes::TestCluster;
 use crate::nodes::segments::{LARGE_PAYLOAD_BYTES, flip_bit_in_message, segment_paths};
 
 fn accept_all_losses(nodes: &TestCluster, node: usize) -> Result<String, String> {
-    nodes.run_broker_cli(&[
-        "--data",
-        &node.to_string(),
-        "losses",
-        "--full",
-        "--accept",
-        "all",
-        "--yes",
-    ])
+    let line = format!("--data {node} losses --full --accept all --yes");
+    nodes.run_broker_cli(&Vec::from_iter(line.split(' ')))
 }
 
 #[test]

@@ -14,7 +14,6 @@ mod retention;
 mod setup;
 mod unequal_disks;
 
-use crate::messages::options_block;
 use crate::nodes::TestCluster;
 
 /// Forms a cluster of three nodes with a topic whose segments have 1 MiB. A stopping leader does
@@ -23,6 +22,6 @@ fn form_cluster(options: &[&'static str]) -> TestCluster {
     let mut nodes = TestCluster::new();
     nodes.extra_args = [options, &["--stop-timeout", "0s"]].concat();
     nodes.start_and_bootstrap(3);
-    nodes.create_test_topic(1, &options_block(&[("segment_size", "1MiB")]));
+    nodes.create_test_topic(1, &[("segment_size", "1MiB")]);
     nodes
 }

@@ -35,7 +35,7 @@ fn a_node_is_not_ready_before_it_has_caught_up() {
     nodes.create_test_topic(1, &[]);
     nodes.send_messages(0..6, LARGE_PAYLOAD_BYTES);
     let last = nodes.applied_index(0).max(nodes.applied_index(1));
-    links.change_conditions(|conditions| conditions.closes_connections_on_large_batches = true);
+    links.drop_large_batches(true);
     nodes.start(2);
     nodes
         .http(2)

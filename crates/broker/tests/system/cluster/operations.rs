@@ -6,7 +6,7 @@ use corelog_testkit::wait::until;
 
 use super::form_cluster;
 use crate::client::{Client, PASSWORD};
-use crate::launch::PASSWORD_VARIABLE;
+use crate::launch::{ExpectExit, PASSWORD_VARIABLE};
 use crate::nodes::TestCluster;
 
 #[test]
@@ -16,7 +16,7 @@ fn the_root_password_can_be_reset_with_only_the_cluster_secret() {
     let reset = nodes.cluster_command_launcher(2, &["reset-password"]);
     let refused = reset.clone().env_remove(PASSWORD_VARIABLE).run_to_exit();
     assert!(refused.log.contains("new password in CORELOG_ROOT_PASSWORD"), "{refused}");
-    reset.env(PASSWORD_VARIABLE, "a new one").run_to_exit().assert_success();
+    reset.env(PASSWORD_VARIABLE, "a new one").expect_exit(0, "");
     let old = nodes.await_leader();
     nodes.stop(old);
     let leader = nodes.await_leader();
@@ -63,8 +63,7 @@ fn a_cluster_from_an_earlier_release_stays_at_feature_level_1_until_it_is_upgrad
     let mut nodes = TestCluster::from_fixture("format-5.tar.gz", "killed");
     nodes.start_all(0..2);
     for node in 0..2 {
-        let status =
-            nodes.run_cluster_command(0, &["add", &nodes.peer_listen_address(node)]).unwrap();
+        let status = nodes.add(0, node).unwrap();
         assert!(status.contains("Level 1; run `corelog-broker cluster upgrade`"), "{status}");
     }
     nodes.await_logged(0, "run `corelog-broker cluster upgrade`");
@@ -82,12 +81,7 @@ fn a_sole_voter_transfers_leadership_before_it_is_replaced() {
     let mut nodes = TestCluster::new();
     nodes.start_all(0..2);
     nodes.run_cluster_command(0, &["init"]).unwrap();
-    nodes
-        .run_cluster_command(
-            0,
-            &["replace", &nodes.peer_listen_address(0), &nodes.peer_listen_address(1)],
-        )
-        .unwrap();
+    nodes.replace(0, 0, 1).unwrap();
     assert_eq!(nodes.await_leader(), 1, "node 0 is asked first");
     nodes.await_logged(0, "it is being removed");
 }

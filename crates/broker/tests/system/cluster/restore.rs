@@ -13,7 +13,6 @@ use crate::accounts::USER_PASSWORD;
 use crate::client::{encode_name, join};
 use crate::messages::encode_topic_path;
 use crate::nodes::TestCluster;
-use crate::nodes::leader_client::{RetryableError, payload_prefix, try_send};
 use crate::nodes::segments::{LARGE_PAYLOAD_BYTES, PARTITION_DIR, await_message_in_segment};
 
 /// Restarts node 2 after `damage`, and waits until it has caught up.
@@ -108,13 +107,12 @@ fn a_node_is_ready_only_after_it_has_copied_its_missing_messages() {
         let leader = nodes.await_leader();
         nodes.await_all_caught_up();
         fs::remove_dir_all(nodes.data_dir(node).join("streams")).unwrap();
-        links.change_conditions(|conditions| conditions.closes_connections_on_large_batches = true);
+        links.drop_large_batches(true);
         nodes.start(node);
         let status = || nodes.run_cluster_command(leader, &["status"]).unwrap();
         until("what remains", status, |it| it.contains("has 6 messages left to copy"));
         nodes.await_unready(node, "6 messages left");
-        links
-            .change_conditions(|conditions| conditions.closes_connections_on_large_batches = false);
+        links.drop_large_batches(false);
     }
     nodes.remove_all_members_except(2);
     nodes.assert_serves(0..6);
@@ -144,39 +142,18 @@ fn a_streams_directory_restored_from_before_a_topic_purge_is_brought_up_to_date(
 /// Kills a leader that has an uncommitted send at offset 2, commits another message there, and
 /// starts the node without its `streams` directory, which is kept as `volume`. Returns that node.
 fn start_former_leader_without_its_volume() -> (TestCluster, NetworkProxies, usize) {
-    const UNCOMMITTED_MESSAGE_NUMBER: u64 = 99;
     let mut nodes = TestCluster::new();
     nodes.extra_args = vec!["--cluster-checkpoint", "100ms", "--stop-timeout", "0s"];
     let links = NetworkProxies::start_cluster_behind_proxies(&mut nodes, 3);
     nodes.create_test_topic(1, &[]);
     nodes.send_messages(0..2, 100);
     nodes.await_all_caught_up();
-    links.change_conditions(|conditions| conditions.closes_connections_on_large_batches = true);
-    let payload = payload_prefix(UNCOMMITTED_MESSAGE_NUMBER) + &"x".repeat(LARGE_PAYLOAD_BYTES);
-    let node = nodes.retry_on_leader(|leader| {
-        let mut client = nodes.try_log_in(leader)?;
-        // The leader's leadership lease is still valid just after its links are cut, so it accepts
-        // and stores the send. It cannot commit it, and later closes the connection.
-        links.change_conditions(|it| {
-            it.disconnected_node_pairs =
-                nodes.other_running_nodes(leader).iter().map(|to| (leader, *to)).collect()
-        });
-        match try_send(&mut client, 0, &payload).unwrap_err() {
-            RetryableError::ConnectionClosed => Ok(leader),
-            refusal => {
-                links.change_conditions(|it| it.disconnected_node_pairs.clear());
-                Err(refusal)
-            }
-        }
-    });
-    await_message_in_segment(&nodes.data_dir(node), UNCOMMITTED_MESSAGE_NUMBER);
+    let node = links.isolate_leader_with_uncommitted_send(&nodes);
     nodes.kill(node);
     let streams = nodes.data_dir(node).join("streams");
     let volume = nodes.path("volume");
     fs::rename(&streams, &volume).unwrap();
-    links.change_conditions(|it| {
-        (it.disconnected_node_pairs, it.closes_connections_on_large_batches) = (Vec::new(), false)
-    });
+    links.reconnect_all();
     nodes.send_messages(2..3, 100);
     nodes.start(node);
     (nodes, links, node)

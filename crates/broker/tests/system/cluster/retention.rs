@@ -24,7 +24,7 @@ fn set_expiry(nodes: &TestCluster, expiry: &str) {
 fn expired_unread_messages_reach_new_nodes_and_are_deleted_everywhere_once_read() {
     let mut nodes = TestCluster::new();
     nodes.start_with(0, &[]);
-    nodes.create_test_topic(1, &options_block(&[("segment_size", "1MiB")]));
+    nodes.create_test_topic(1, &[("segment_size", "1MiB")]);
     nodes.send_messages(0..16, LARGE_PAYLOAD_BYTES);
     nodes.execute_on_leader(161, &encode_store_offset(&ENCODED_CONSUMER, 3));
     set_expiry(&nodes, "1s");

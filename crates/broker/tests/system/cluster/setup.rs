@@ -52,18 +52,8 @@ fn a_wiped_node_must_be_replaced_and_a_survivor_can_start_a_new_cluster() {
     nodes.start(1);
     let refusal = nodes.run_broker_cli(&["--data", "1", "backup", "wiped"]).unwrap_err();
     assert!(refusal.contains("incomplete: this node "), "{refusal}");
-    assert!(
-        nodes
-            .run_cluster_command(0, &["add", &nodes.peer_listen_address(1)])
-            .unwrap_err()
-            .contains("use `replace`")
-    );
-    let replaced = nodes
-        .run_cluster_command(
-            2,
-            &["replace", &nodes.peer_listen_address(1), &nodes.peer_listen_address(1)],
-        )
-        .unwrap();
+    assert!(nodes.add(0, 1).unwrap_err().contains("use `replace`"));
+    let replaced = nodes.replace(2, 1, 1).unwrap();
     assert_eq!(replaced.lines().count(), 5);
     nodes.await_all_caught_up();
     assert!(nodes.run_cluster_command(1, &["force-init"]).unwrap_err().contains("has a leader"));
@@ -96,7 +86,7 @@ fn a_wiped_node_must_be_replaced_and_a_survivor_can_start_a_new_cluster() {
     nodes.start(0);
     let silent: Vec<_> =
         (0..40).map(|_| TcpStream::connect(nodes.peer_listen_address(0)).unwrap()).collect();
-    nodes.run_cluster_command(1, &["add", &nodes.peer_listen_address(0)]).unwrap();
+    nodes.add(1, 0).unwrap();
     drop(silent);
     nodes.remove_all_members_except(0);
     nodes.assert_serves(0..3);
@@ -117,6 +107,6 @@ fn a_removed_node_reports_its_removal_and_can_be_added_again() {
     nodes.kill(2);
     let refusal = nodes.run_broker_cli(&["--data", "1", "backup", "stale"]).unwrap_err();
     assert!(refusal.contains("the backup is incomplete"), "{refusal}");
-    nodes.run_cluster_command(0, &["add", &nodes.peer_listen_address(1)]).unwrap();
+    nodes.add(0, 1).unwrap();
     nodes.await_all_caught_up();
 }

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 use crate::client::{encode_string_id, join};
 use crate::launch::temp_dir;
-use crate::messages::{ENCODED_CONSUMER, STREAM, encode_topic_path, options_block};
+use crate::messages::{ENCODED_CONSUMER, STREAM, encode_topic_path};
 use crate::nodes::TestCluster;
 use crate::nodes::leader_client::{RetryableError, encode_store_offset, try_send};
 use crate::nodes::segments::base_offsets;
@@ -120,7 +120,7 @@ fn assert_full_disk_follower_resumes_after_request(
 ) {
     let disks = [mount_small_disk()];
     let nodes = form_cluster_on_disks(&disks, "1h");
-    nodes.create_test_topic(1, &options_block(&[("segment_size", "4MiB")]));
+    nodes.create_test_topic(1, &[("segment_size", "4MiB")]);
     nodes.send_messages(0..((DISK_MIB << 20) / (len * copies)) as u64, len);
     nodes.await_unready(1, "full");
     nodes.execute_on_leader(operation, body);
@@ -152,7 +152,7 @@ fn a_tiered_node_low_on_disk_space_evicts_segments_and_keeps_accepting_sends() {
     nodes.extra_args = vec!["--tier", nodes.path("bucket").display().to_string().leak()];
     symlink_dir_to_disk(&nodes, "streams", disk);
     nodes.start_and_bootstrap(1);
-    nodes.create_test_topic(1, &options_block(&[("segment_size", "1MiB")]));
+    nodes.create_test_topic(1, &[("segment_size", "1MiB")]);
     nodes.send_messages(0..20, LARGE_PAYLOAD_BYTES);
     fill_disk_leaving_free(disk, 117);
     until("an evicted segment", || base_offsets(&nodes.data_dir(0)), |bases| !bases.contains(&0));
@@ -186,7 +186,7 @@ fn cluster_with_full_disk_follower(disk: &Path, len: usize) -> TestCluster {
         nodes.start(node);
     }
     nodes.bootstrap_running_nodes(3);
-    nodes.create_test_topic(1, &options_block(&[("segment_size", "1MiB")]));
+    nodes.create_test_topic(1, &[("segment_size", "1MiB")]);
     nodes.send_messages(0..1, len);
     nodes.await_all_caught_up();
     fill_disk_leaving_free(disk, 55);
@@ -259,7 +259,7 @@ fn await_raft_log_purge(nodes: &TestCluster) {
 /// lacks a later entry.
 fn cluster_with_lagging_follower(disks: &[MountedDisk]) -> TestCluster {
     let mut nodes = form_cluster_on_disks(disks, "1h");
-    nodes.create_test_topic(1, &options_block(&[("segment_size", "1MiB")]));
+    nodes.create_test_topic(1, &[("segment_size", "1MiB")]);
     // Wait until every node has created the partition. Only then is a large batch written directly
     // to the partition, bypassing the Raft log.
     nodes.await_all_caught_up();
@@ -294,7 +294,7 @@ fn a_follower_with_a_full_disk_installs_a_snapshot_of_batches_that_it_already_st
 #[test]
 fn a_follower_with_a_full_disk_gets_the_deletions_that_it_missed_from_a_new_leader() {
     let disks = [mount_small_disk()];
-    let options = options_block(&[("segment_size", "1MiB")]);
+    let options = [("segment_size", "1MiB")];
     let mut nodes = form_cluster_on_disks(&disks, "100ms");
     nodes.create_test_topic(1, &options);
     nodes.send_messages(0..20, LARGE_PAYLOAD_BYTES);
@@ -339,15 +339,10 @@ fn adding_a_node_whose_disk_is_too_small_fails_and_names_the_remedy() {
     symlink(disk, nodes.data_dir(1)).unwrap();
     fill_disk_leaving_free(disk, 300);
     nodes.start_and_bootstrap(1);
-    nodes.create_test_topic(1, &options_block(&[("segment_size", "1MiB")]));
+    nodes.create_test_topic(1, &[("segment_size", "1MiB")]);
     nodes.send_messages(0..40, LARGE_PAYLOAD_BYTES);
     nodes.start(1);
-    let replace = || {
-        nodes.run_cluster_command(
-            0,
-            &["replace", &nodes.peer_listen_address(0), &nodes.peer_listen_address(1)],
-        )
-    };
+    let replace = || nodes.replace(0, 0, 1);
     let refusal = replace().unwrap_err();
     assert!(refusal.contains("add space to 1"), "{refusal}");
     fs::remove_file(disk.join("taken")).unwrap();
