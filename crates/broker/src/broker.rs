@@ -270,7 +270,6 @@ impl Broker {
     /// The files cannot be used. The previous certificate and key stay in use.
     pub fn reload_tls(&self) -> Result<(), String> {
         let Some(certificate) = &self.shared.tls else { return Ok(()) };
-
         certificate.reload().inspect_err(|error| events::log_tls_reload_failed(error))
     }
 

@@ -35,7 +35,6 @@ pub(crate) struct SharedState {
     pub(crate) max_poll_bytes: usize,
     pub(crate) oversized_batch_budget: OversizedBatchBudget,
     pub(crate) started_at: SystemTime,
-
     /// The counters of each shard.
     pub(crate) counters: Box<[ShardCounters]>,
     /// The number of topics that `/metrics` lists. `None` if metrics are disabled; traffic is then

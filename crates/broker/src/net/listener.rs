@@ -46,7 +46,8 @@ pub(crate) fn spawn_accept_loop(server: &Rc<ShardServer>, socket: OwnedFd) -> io
                         task_server.shard.yield_now().await;
                     }
                     Err(error) => {
-                        // Out of descriptors, or the client is gone events::log_accept_failed(&error);
+                        // Out of descriptors, or the client is gone already.
+                        events::log_accept_failed(&error);
                         task_server.shard.sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 }
@@ -207,7 +208,6 @@ fn record_exit(
     exit: Result<ConnectionExit, ConnectionError>,
 ) {
     let counters = server.counters();
-
     match &exit {
         Ok(ConnectionExit::Migrated) => {}
         Ok(ConnectionExit::Closed) => counters.record_connection_closed(Ok(())),

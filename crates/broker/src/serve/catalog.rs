@@ -232,7 +232,8 @@ pub(super) fn change_error_to_failure(error: &ChangeError) -> Failure {
     if failure == Failure::InReplyBody(Status::ERROR) {
         events::log_catalog_change_failed(error);
     } else if matches!(error, ChangeError::Option(_) | ChangeError::Config(_)) {
-        // A status has no room for the option or its allowed events::log_topic_option_refused(error);
+        // A status has no room for the option or its allowed values.
+        events::log_topic_option_refused(error);
     }
     failure
 }

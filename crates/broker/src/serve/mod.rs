@@ -48,9 +48,8 @@ use crate::wire::command::{MalformedBody, TopicPath};
 use crate::wire::frame::{ClientEvictionReason, FRAME_BYTES_MAX, Request};
 use crate::wire::operation::{Command, Operation, Query, is_replicated_operation_code};
 use crate::wire::response::Response;
-use crate::wire::status::{self, Failure, Status};
+use crate::wire::status::{Failure, Status};
 use corelog::consumers::ConsumerKey;
-
 use corelog::internal::format::checksum::xxh3;
 use corelog::internal::format::{Identifier, Partitioning};
 use corelog::internal::{Groups, Resolved, Router, TopicInfo};
