@@ -15,8 +15,6 @@ use corelog::internal::{ClientId, GroupId, Member};
 pub(crate) struct ClientRegistry {
     created_at: Instant,
     table: Mutex<ConnectionTable>,
-    /// The number of logins so far, from which each login gets its session number.
-    last_session_number: AtomicU64,
 }
 
 #[derive(Default)]
@@ -25,6 +23,8 @@ struct ConnectionTable {
     /// The connection on which each client id logged in most recently.
     latest_connection_by_client: HashMap<ClientId, u64>,
     next_connection_number: u64,
+    /// The number of logins so far, from which each login gets its session number.
+    last_session_number: u64,
 }
 
 struct ConnectionEntry {
@@ -68,9 +68,7 @@ const JOINED_GROUPS_MAX: usize = 256;
 
 impl Default for ClientRegistry {
     fn default() -> Self {
-        let table = Mutex::default();
-        let session_count = AtomicU64::new(0);
-        ClientRegistry { created_at: Instant::now(), table, last_session_number: session_count }
+        ClientRegistry { created_at: Instant::now(), table: Mutex::default() }
     }
 }
 
@@ -230,7 +228,8 @@ impl Registration {
             inherited.clone_from(&entry.joined_groups);
         }
         self.liveness.is_fenced_by_newer_login.store(false, Ordering::Release);
-        let session = self.clients.last_session_number.fetch_add(1, Ordering::Relaxed) + 1;
+        table.last_session_number += 1;
+        let session = table.last_session_number;
         if let Some(entry) = table.connections_by_number.get_mut(&self.connection_number) {
             (entry.client, entry.user_id, entry.session_number) = (Some(client), user, session);
             inherited.into_iter().for_each(|group| entry.set_joined(group, true));

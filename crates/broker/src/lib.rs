@@ -63,11 +63,10 @@ pub use config::Config;
 pub use limits::ClientsMay;
 pub use log::{Log, LogFormat, LogLevel, log_to_stderr};
 pub use losses::{LossOptions, resolve_losses};
-pub use root_user::{PASSWORD_VARIABLE, PasswordLength, RootPassword};
+pub use root_user::{PASSWORD_VARIABLE, RootPassword};
 pub use tier::TierOptions;
 pub use tier_commands::{hand_over, restore, take_over};
 pub use tier_decision::TierDecision;
-pub use users::UsersFileError;
 
 /// Why the broker did not start, or a command failed. Its text is the message for the operator.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;

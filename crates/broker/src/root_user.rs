@@ -17,26 +17,18 @@ pub const PASSWORD_VARIABLE: &str = "CORELOG_ROOT_PASSWORD";
 #[derive(Clone)]
 pub struct RootPassword(String);
 
-/// The error for a password that is too short or too long.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the password must be 3 to 100 bytes long, got {found}")]
-pub struct PasswordLength {
-    /// The password's length in bytes.
-    pub found: usize,
-}
-
 impl RootPassword {
     /// Validates and wraps `password`.
     ///
     /// # Errors
     /// The password is shorter than 3 or longer than 100 bytes, so no client could send it.
-    pub fn new(password: impl Into<String>) -> Result<RootPassword, PasswordLength> {
+    pub fn new(password: impl Into<String>) -> Result<RootPassword, String> {
         let password = password.into();
         let found = password.len();
         if PASSWORD_LEN_RANGE.contains(&found) {
             Ok(RootPassword(password))
         } else {
-            Err(PasswordLength { found })
+            Err(format!("the password must be 3 to 100 bytes long, got {found}"))
         }
     }
 
@@ -85,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_password_outside_3_to_100_bytes_is_rejected() {
-        assert_eq!(RootPassword::new("ab").unwrap_err(), PasswordLength { found: 2 });
+        assert!(RootPassword::new("ab").unwrap_err().ends_with("got 2"));
         assert!(RootPassword::new("a".repeat(100)).is_ok());
         assert!(RootPassword::new("a".repeat(101)).is_err());
     }

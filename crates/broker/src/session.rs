@@ -98,35 +98,7 @@ pub(crate) struct ActiveLogin {
     /// The recently applied writes, for detecting retries. `None` for a client that reuses request
     /// numbers.
     pub(crate) recent_writes: Option<RecentWrites>,
-    reply_cache: ReplyCache,
-}
-
-impl ActiveLogin {
-    pub(crate) fn new(
-        client: ClientId,
-        session: u64,
-        principal: Principal,
-        recent_writes: Option<RecentWrites>,
-    ) -> ActiveLogin {
-        ActiveLogin {
-            client,
-            client_id_for_groups: client,
-            session_number: session,
-            principal,
-            recent_writes,
-            reply_cache: ReplyCache::default(),
-        }
-    }
-
-    /// Looks up whether `change` was already applied, and its reply.
-    pub(crate) fn look_up_cached_reply(&self, change: MetadataRequestKey) -> ReplyCacheLookup {
-        self.reply_cache.look_up(change)
-    }
-
-    /// Caches the reply to `change`, for a retry.
-    pub(crate) fn cache_reply(&mut self, change: MetadataRequestKey, reply: Arc<[u8]>) {
-        self.reply_cache.cache_reply(change, reply);
-    }
+    pub(crate) reply_cache: ReplyCache,
 }
 
 /// The identity of a request for a metadata change, by which a retry is recognised.
@@ -154,13 +126,14 @@ pub(crate) enum ReplyCacheLookup {
 
 /// The replies to the most recent changes of one login. Request numbers increase.
 #[derive(Default)]
-struct ReplyCache {
+pub(crate) struct ReplyCache {
     highest_request_number: u64,
     replies: VecDeque<(MetadataRequestKey, Arc<[u8]>)>,
 }
 
 impl ReplyCache {
-    fn look_up(&self, change: MetadataRequestKey) -> ReplyCacheLookup {
+    /// Looks up whether `change` was already applied, and its reply.
+    pub(crate) fn look_up(&self, change: MetadataRequestKey) -> ReplyCacheLookup {
         if change.request_number > self.highest_request_number {
             return ReplyCacheLookup::NewRequest;
         }
@@ -173,7 +146,8 @@ impl ReplyCache {
         }
     }
 
-    fn cache_reply(&mut self, change: MetadataRequestKey, reply: Arc<[u8]>) {
+    /// Caches the reply to `change`, for a retry.
+    pub(crate) fn cache_reply(&mut self, change: MetadataRequestKey, reply: Arc<[u8]>) {
         if self.replies.len() == CACHED_REPLIES_MAX {
             self.replies.pop_front();
         }

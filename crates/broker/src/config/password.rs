@@ -25,7 +25,7 @@ pub(super) fn load_from_env_or_file(
             _ if source == Some(OptionSource::Environment) => {
                 Err(format!("{PASSWORD_VARIABLE}_FILE is set too; unset one of them"))
             }
-            Some(text) => RootPassword::new(text).map_err(|error| error.to_string()),
+            Some(text) => RootPassword::new(text),
             None => Err("the value is not valid UTF-8".to_owned()),
         };
         settings.broker.password =

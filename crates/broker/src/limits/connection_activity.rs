@@ -1,4 +1,4 @@
-//! A connection's current phase and progress. The connection only updates a few cells, so a request
+//! A connection's current phase and progress. The connection only updates a cell, so a request
 //! needs no clock read and no timer. A background task periodically checks for timeouts, and
 //! signals the connection to close.
 
@@ -8,7 +8,7 @@ use tokio::sync::SetOnce;
 
 /// What a connection is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ConnectionPhase {
+pub(crate) enum ConnectionPhase {
     /// The TLS handshake is not complete.
     Handshaking,
     /// Waiting for the client's next request.
@@ -48,83 +48,48 @@ pub(crate) enum CloseReason {
 }
 
 /// The activity of one connection, and the signal that closes it.
+#[derive(Default)]
 pub(crate) struct ConnectionActivity {
-    phase: Cell<ConnectionPhase>,
-    /// Incremented at every phase change.
-    phase_changes: Cell<u64>,
-    /// The total bytes received and sent.
-    transferred_bytes: Cell<u64>,
-    is_unauthenticated: Cell<bool>,
-    is_waiting_for_broker: Cell<bool>,
+    state: Cell<ActivitySnapshot>,
     close_reason: SetOnce<CloseReason>,
 }
 
-/// The state of a new connection: idle and unauthenticated.
-impl Default for ConnectionActivity {
-    fn default() -> ConnectionActivity {
-        ConnectionActivity {
-            phase: Cell::new(ConnectionPhase::Idle),
-            phase_changes: Cell::default(),
-            transferred_bytes: Cell::default(),
-            is_unauthenticated: Cell::new(true),
-            is_waiting_for_broker: Cell::new(false),
-            close_reason: SetOnce::new(),
-        }
-    }
-}
-
 impl ConnectionActivity {
-    fn enter_phase(&self, phase: ConnectionPhase) {
-        self.phase.set(phase);
-        self.phase_changes.set(self.phase_changes.get() + 1);
+    fn update(&self, change: impl FnOnce(&mut ActivitySnapshot)) {
+        let mut state = self.state.get();
+        change(&mut state);
+        self.state.set(state);
     }
 
-    pub(crate) fn start_handshake(&self) {
-        self.enter_phase(ConnectionPhase::Handshaking);
+    /// Starts `phase`, or restarts it, as after a wait for memory.
+    pub(crate) fn enter(&self, phase: ConnectionPhase) {
+        self.update(|state| {
+            state.phase = phase;
+            state.phase_changes += 1;
+        });
     }
 
     /// Sets whether the connection is waiting for the broker. That time does not count towards its
     /// timeouts.
     pub(crate) fn set_waiting_for_broker(&self, is_waiting: bool) {
-        self.is_waiting_for_broker.set(is_waiting);
-    }
-
-    pub(crate) fn become_idle(&self) {
-        self.enter_phase(ConnectionPhase::Idle);
+        self.update(|state| state.is_waiting_for_broker = is_waiting);
     }
 
     /// Records `bytes` received bytes. The first byte of a frame starts the receiving phase.
     pub(crate) fn record_received(&self, bytes: usize) {
-        self.transferred_bytes.set(self.transferred_bytes.get() + bytes as u64);
-        if bytes > 0 && self.phase.get() == ConnectionPhase::Idle {
-            self.enter_phase(ConnectionPhase::Receiving);
+        self.update(|state| state.transferred_bytes += bytes as u64);
+        if bytes > 0 && self.state.get().phase == ConnectionPhase::Idle {
+            self.enter(ConnectionPhase::Receiving);
         }
     }
 
-    /// Restarts the receiving phase after a wait for memory.
-    pub(crate) fn start_receiving(&self) {
-        self.enter_phase(ConnectionPhase::Receiving);
-    }
-
-    pub(crate) fn start_serving(&self) {
-        self.enter_phase(ConnectionPhase::Serving);
-    }
-
-    pub(crate) fn start_replying(&self) {
-        self.enter_phase(ConnectionPhase::Replying);
-    }
-
     pub(crate) fn record_sent(&self, bytes: usize) {
-        self.transferred_bytes.set(self.transferred_bytes.get() + bytes as u64);
-    }
-
-    pub(crate) fn start_closing(&self) {
-        self.enter_phase(ConnectionPhase::Closing);
+        self.update(|state| state.transferred_bytes += bytes as u64);
     }
 
     /// Sets whether the connection has no logged-in user.
     pub(crate) fn set_unauthenticated(&self, is_unauthenticated: bool) {
-        self.is_unauthenticated.set(is_unauthenticated);
+        self.update(|state| state.is_unauthenticated = is_unauthenticated);
     }
 
     /// Waits until the connection must close, and returns the reason.
@@ -138,13 +103,7 @@ impl ConnectionActivity {
     }
 
     pub(super) fn snapshot(&self) -> ActivitySnapshot {
-        ActivitySnapshot {
-            phase: self.phase.get(),
-            phase_changes: self.phase_changes.get(),
-            transferred_bytes: self.transferred_bytes.get(),
-            is_unauthenticated: self.is_unauthenticated.get(),
-            is_waiting_for_broker: self.is_waiting_for_broker.get(),
-        }
+        self.state.get()
     }
 }
 
@@ -152,8 +111,23 @@ impl ConnectionActivity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ActivitySnapshot {
     pub(super) phase: ConnectionPhase,
+    /// Incremented at every phase change.
     pub(super) phase_changes: u64,
+    /// The total bytes received and sent.
     pub(super) transferred_bytes: u64,
     pub(super) is_unauthenticated: bool,
     pub(super) is_waiting_for_broker: bool,
+}
+
+/// The state of a new connection: idle and unauthenticated.
+impl Default for ActivitySnapshot {
+    fn default() -> ActivitySnapshot {
+        ActivitySnapshot {
+            phase: ConnectionPhase::Idle,
+            phase_changes: 0,
+            transferred_bytes: 0,
+            is_unauthenticated: true,
+            is_waiting_for_broker: false,
+        }
+    }
 }

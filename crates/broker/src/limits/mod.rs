@@ -27,7 +27,7 @@ use std::time::Duration;
 use corelog::machine::Resources;
 
 pub(crate) use budget::{BudgetPermit, BudgetStats, MemoryBudget};
-pub(crate) use connection_activity::{CloseReason, ConnectionActivity};
+pub(crate) use connection_activity::{CloseReason, ConnectionActivity, ConnectionPhase};
 pub(crate) use connection_tracker::{ConnectionTracker, TrackedConnection};
 pub(crate) use frame_memory::FrameMemory;
 pub(crate) use heap_trimmer::start_heap_trimmer;

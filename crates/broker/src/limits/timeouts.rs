@@ -103,13 +103,7 @@ mod tests {
     use super::*;
 
     fn snapshot(phase: ConnectionPhase) -> ActivitySnapshot {
-        ActivitySnapshot {
-            phase,
-            phase_changes: 0,
-            transferred_bytes: 0,
-            is_unauthenticated: false,
-            is_waiting_for_broker: false,
-        }
+        ActivitySnapshot { phase, is_unauthenticated: false, ..ActivitySnapshot::default() }
     }
 
     /// Returns a function that checks a snapshot, a number of milliseconds after `first`.

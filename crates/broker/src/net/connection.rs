@@ -11,7 +11,8 @@ use futures_lite::future::or;
 
 use crate::boxed::boxed;
 use crate::limits::{
-    BudgetPermit, CloseReason, ConnectionActivity, PollMemoryReservation, UNBUDGETED_BODY_BYTES_MAX,
+    BudgetPermit, CloseReason, ConnectionActivity, ConnectionPhase, PollMemoryReservation,
+    UNBUDGETED_BODY_BYTES_MAX,
 };
 use crate::log::events;
 use crate::net::migration::{MigratingConnection, MigrationQueue};
@@ -162,7 +163,7 @@ async fn run_request_loop<'a>(
     let limits = &server.shared.client_limits;
     let counters = server.counters();
     if let Some(certificate) = server.shared.tls.as_ref().filter(|_| !socket.is_encrypted()) {
-        activity.start_handshake();
+        activity.enter(ConnectionPhase::Handshaking);
         let accepted = boxed(
             socket.accept_tls_unless_closed(certificate.config(), &server.tls_handshake_permits),
         )
@@ -179,11 +180,11 @@ async fn run_request_loop<'a>(
             until_yield = 0..REQUESTS_PER_YIELD;
         }
         if server.connections.stop_signal().initialized() {
-            activity.start_closing();
+            activity.enter(ConnectionPhase::Closing);
             socket.close_gracefully().await?;
             return Err(ConnectionError::ClosedByBroker(CloseReason::Stopping));
         }
-        activity.become_idle();
+        activity.enter(ConnectionPhase::Idle);
         let header = match socket.receive_header(session.login.is_none()).await {
             Ok(Some(header)) => header,
             Ok(None) => return Ok(None),
@@ -209,7 +210,7 @@ async fn run_request_loop<'a>(
                 request.body_checksum = 0;
             }
         } else if body_len > UNBUDGETED_BODY_BYTES_MAX {
-            activity.start_serving();
+            activity.enter(ConnectionPhase::Serving);
             let memory = permit.insert(server.frame_memory.reserve(body_len).await);
             if server.frame_memory.is_oversized(body_len) {
                 reserved = Some(
@@ -220,7 +221,7 @@ async fn run_request_loop<'a>(
                         .await,
                 );
             }
-            activity.start_receiving();
+            activity.enter(ConnectionPhase::Receiving);
             body = memory.fill(async |buffer| socket.receive_exact(buffer).await).await?;
             // A poll must not hold a reservation from the budget for oversized batches, because it
             // may wait for that same budget for its reply, and would deadlock. A poll request is
@@ -237,7 +238,7 @@ async fn run_request_loop<'a>(
         } else if body_len > 0 {
             body = socket.receive_body(body_len).await?;
         }
-        activity.start_serving();
+        activity.enter(ConnectionPhase::Serving);
         counters.received_bytes.add(len as u64);
         match request {
             Ok(request) => {
@@ -247,7 +248,7 @@ async fn run_request_loop<'a>(
                 refused.check_connection_may_stay_open(&server.shared, &request, &response)?;
                 activity.set_unauthenticated(session.user().is_none());
                 drop((permit, reserved));
-                activity.start_replying();
+                activity.enter(ConnectionPhase::Replying);
                 let bytes = len + response.batch_bytes();
                 socket.send(encode_response(server, &request, session, response)).await?;
                 if let Some(commit) = &mut session.unconfirmed_commit {

@@ -13,7 +13,9 @@ use futures_lite::future::or;
 use rustix::io::Errno;
 use rustix::net::{SocketFlags, accept_with};
 
-use crate::limits::{CloseReason, ConnectionTracker, MemoryPressure, TrackedConnection};
+use crate::limits::{
+    CloseReason, ConnectionPhase, ConnectionTracker, MemoryPressure, TrackedConnection,
+};
 use crate::log::events;
 use crate::net::connection::{self, ConnectionError, ConnectionExit};
 use crate::net::migration::{MigratingConnection, MigrationQueue};
@@ -178,7 +180,7 @@ fn serve_migrated_connection(
     tracked.activity().set_unauthenticated(session.user().is_none());
     // Do not start as idle: shutdown would then close the connection before its client has read the
     // last response.
-    tracked.activity().start_serving();
+    tracked.activity().enter(ConnectionPhase::Serving);
     match socket.attach(&server.poller, Rc::clone(tracked.activity())) {
         Ok(socket) => spawn_connection(server, tracked, socket, session),
         Err(error) => record_exit(server, session.peer, Err(error.into())),

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use super::{HandlerResult, ShardServer, partitions};
 use crate::log::events;
 use crate::wire::command::{self, CreateStream, CreateTopic, TopicPath, UpdateStream, UpdateTopic};
-use crate::wire::response::{self, Response, UsageTotals, put_u32};
+use crate::wire::response::{self, Response, UsageTotals, encode_topic_header, put_u32};
 use crate::wire::status::{self, Failure, Status};
 use corelog::error::ChangeError;
 use corelog::internal::format::OptionsBlock;
@@ -82,8 +82,7 @@ pub(super) async fn create_topic(
     // Another client may have deleted the topic meanwhile.
     let created =
         server.catalog.topic(stream, topic).ok_or(Failure::InReplyBody(Status::TOPIC_NOT_FOUND))?;
-    let mut payload = Vec::new();
-    encode_topic_with_partitions(&mut payload, keys, &created, None);
+    let payload = encode_topic_with_partitions(keys, &created, &StorageUsageStats::default());
     Ok(Response::change_succeeded(&payload))
 }
 
@@ -129,7 +128,9 @@ pub(super) async fn get_stream(
     // the stream was looked up.
     let topics_count = u32::try_from(topics.len()).expect("4,096 at most");
     response::encode_stream(&mut out, &info, topics_count, usage.stream_totals(info.id));
-    topics.iter().for_each(|topic| encode_topic_header(&mut out, keys, topic, &usage));
+    topics
+        .iter()
+        .for_each(|topic| encode_topic_header(&mut out, keys, topic, usage.topic_totals(topic)));
     Ok(Response::success(out))
 }
 
@@ -152,9 +153,7 @@ pub(super) async fn get_topic(
         return Ok(Response::empty());
     };
     let usage = collect_usage(server, Scope::Topic { stream: info.stream, topic: info.id }).await?;
-    let mut out = Vec::new();
-    encode_topic_with_partitions(&mut out, keys, &info, Some(&usage));
-    Ok(Response::success(out))
+    Ok(Response::success(encode_topic_with_partitions(keys, &info, &usage)))
 }
 
 /// GET_TOPICS. The list is empty if the stream does not exist.
@@ -170,39 +169,24 @@ pub(super) async fn get_topics(
     };
     let mut out = Vec::new();
     put_u32(&mut out, u32::try_from(topics.len()).expect("4,096 at most"));
-    topics.iter().for_each(|topic| encode_topic_header(&mut out, keys, topic, &usage));
+    topics
+        .iter()
+        .for_each(|topic| encode_topic_header(&mut out, keys, topic, usage.topic_totals(topic)));
     Ok(Response::success(out))
 }
 
-fn encode_topic_header(
-    out: &mut Vec<u8>,
+fn encode_topic_with_partitions(
     keys: OptionKeys,
     info: &TopicInfo,
     usage: &StorageUsageStats,
-) {
-    response::encode_topic_header(out, keys, info, usage.topic_totals(info));
-}
-
-/// Encodes a topic and its partitions. The statistics are `None` for a topic that was just created.
-fn encode_topic_with_partitions(
-    out: &mut Vec<u8>,
-    keys: OptionKeys,
-    info: &TopicInfo,
-    usage: Option<&StorageUsageStats>,
-) {
-    match usage {
-        Some(usage) => encode_topic_header(out, keys, info, usage),
-        None => response::encode_topic_header(out, keys, info, UsageTotals::default()),
-    }
+) -> Vec<u8> {
+    let mut out = Vec::new();
+    encode_topic_header(&mut out, keys, info, usage.topic_totals(info));
     for (number, created_us) in (0_u32..).zip(&info.partitions) {
-        let id = PartitionId::new(info.stream, info.id, number);
-        response::encode_partition(
-            out,
-            number,
-            *created_us,
-            usage.and_then(|usage| usage.by_partition.get(&id)),
-        );
+        let size = usage.by_partition.get(&PartitionId::new(info.stream, info.id, number));
+        response::encode_partition(&mut out, number, *created_us, size);
     }
+    out
 }
 
 async fn collect_usage(server: &ShardServer, scope: Scope) -> Result<StorageUsageStats, Failure> {

@@ -81,7 +81,14 @@ async fn try_login(
         None => {
             let client = user_scoped_client_id(user.id, request.client_id);
             let number = session.registration.log_in(client, user.id);
-            session.login = Some(ActiveLogin::new(client, number, principal, recent_writes));
+            session.login = Some(ActiveLogin {
+                client,
+                client_id_for_groups: client,
+                session_number: number,
+                principal,
+                recent_writes,
+                reply_cache: Default::default(),
+            });
             session.topic_options_known_to_client = protocol::option_keys_for_sdk(sdk, sdk_version);
             events::log_login_succeeded(session.peer, &user.name, sdk, sdk_version);
             number

@@ -45,13 +45,7 @@ pub(super) async fn send(
 ) -> HandlerResult {
     const TARGET_NOT_FOUND: Failure = Failure::InReplyHeader(Status::RESOURCE_NOT_FOUND);
     let Ok(command) = SendMessages::decode(body) else { return Err(TARGET_NOT_FOUND) };
-    let SendMessages {
-        topic,
-        partitioning,
-        message_count: messages,
-        is_metadata_len_correct: is_metadata_len_exact,
-        batch_byte_range: batch,
-    } = command;
+    let SendMessages { topic, partitioning, message_count: messages, .. } = command;
     let shard = server.shard.pinned();
     let is_new = server.shared.is_tiered
         && server.shared.cluster.is_none()
@@ -65,8 +59,8 @@ pub(super) async fn send(
         events::log_append_refused(partition, &why);
         return Err(Failure::InReplyHeader(Status::NOT_ACCEPTED));
     }
-    let batch = body.slice(batch);
-    if !is_metadata_len_exact || batch_message_count(&batch) != Some(messages) {
+    let batch = body.slice(command.batch_byte_range);
+    if !command.is_metadata_len_correct || batch_message_count(&batch) != Some(messages) {
         return Err(Failure::InReplyHeader(Status::INVALID_COMMAND));
     }
     let key = topic_metrics_key(server, partition);
@@ -361,12 +355,8 @@ fn build_poll(
     command: &PollMessages<'_>,
     consumer: ConsumerKey,
 ) -> Option<Poll> {
-    let PollMessages {
-        strategy: PollingStrategy { kind, value },
-        max_messages: count,
-        auto_commit,
-        ..
-    } = *command;
+    let PollingStrategy { kind, value } = command.strategy;
+    let count = command.max_messages;
     let poll = match kind {
         PollingKind::Offset => Poll::offset(value),
         PollingKind::Timestamp => Poll::timestamp(value),
@@ -375,7 +365,7 @@ fn build_poll(
         PollingKind::Next => Poll::next(consumer),
     };
     let poll = poll.max_messages(count).max_bytes(server.poll_bytes_max);
-    let poll = if auto_commit { poll.commit_provisionally(consumer) } else { poll };
+    let poll = if command.auto_commit { poll.commit_provisionally(consumer) } else { poll };
     (count > 0).then_some(poll)
 }
 

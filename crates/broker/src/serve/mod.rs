@@ -306,7 +306,7 @@ async fn handle_metadata_change(
     let Some(login) = &session.login else {
         return Response::EvictClient(ClientEvictionReason::NoSession);
     };
-    match login.look_up_cached_reply(change) {
+    match login.reply_cache.look_up(change) {
         ReplyCacheLookup::NewRequest => {}
         ReplyCacheLookup::AlreadyApplied(reply) => return Response::success(reply.to_vec()),
         ReplyCacheLookup::ReplyExpired => return Response::error_in_body(Status::ALREADY_APPLIED),
@@ -364,7 +364,7 @@ async fn handle_metadata_change(
     if let (Some(login), Response::Reply { body, .. }, true) =
         (&mut session.login, &response, is_final)
     {
-        login.cache_reply(change, body.bytes_before_batches[..].into());
+        login.reply_cache.cache_reply(change, body.bytes_before_batches[..].into());
     }
     response
 }

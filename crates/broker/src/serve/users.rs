@@ -91,12 +91,12 @@ async fn update(server: &ShardServer, session: &Session, body: &[u8]) -> Handler
         return Err(status::from_user_change_error(&UserChangeError::CannotRestrictRoot));
     }
     let edit = UserEdit::Profile { name: name.map(str::to_owned), is_active };
-    empty_response(commit_change(server, session, what, UserChange::Edit(user.id, edit)).await)
+    commit_and_respond(server, session, what, UserChange::Edit(user.id, edit)).await
 }
 
 async fn delete(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let user = find(server, session, Reader::new(body).identifier()?)?;
-    empty_response(commit_change(server, session, "deleted", UserChange::Delete(user.id)).await)
+    commit_and_respond(server, session, "deleted", UserChange::Delete(user.id)).await
 }
 
 /// CHANGE_PASSWORD. A wrong current password counts as a failed login.
@@ -114,19 +114,15 @@ async fn change_password(server: &ShardServer, session: &Session, body: &[u8]) -
         expected_old_hash: user.password.clone(),
         new_hash: hash_password(server, new).await?,
     };
-    empty_response(
-        commit_change(server, session, "password changed", UserChange::Edit(user.id, edit)).await,
-    )
+    commit_and_respond(server, session, "password changed", UserChange::Edit(user.id, edit)).await
 }
 
 async fn update_permissions(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let UpdatePermissions { user, permissions } = UpdatePermissions::decode(body)?;
     let user = find(server, session, user)?;
     let edit = UserEdit::Permissions(bind_grants_to_resources(server, &user.name, permissions));
-    empty_response(
-        commit_change(server, session, "permissions replaced", UserChange::Edit(user.id, edit))
-            .await,
-    )
+    commit_and_respond(server, session, "permissions replaced", UserChange::Edit(user.id, edit))
+        .await
 }
 
 pub(super) fn get_tokens(session: &Session) -> HandlerResult {
@@ -148,15 +144,8 @@ async fn create_token(server: &ShardServer, session: &Session, body: &[u8]) -> H
 
 async fn delete_token(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let edit = UserEdit::DeleteToken(Reader::new(body).name()?.to_owned());
-    empty_response(
-        commit_change(
-            server,
-            session,
-            "token deleted",
-            UserChange::Edit(session_user(session)?.id, edit),
-        )
-        .await,
-    )
+    let change = UserChange::Edit(session_user(session)?.id, edit);
+    commit_and_respond(server, session, "token deleted", change).await
 }
 
 fn session_user(session: &Session) -> Result<&Arc<User>, Failure> {
@@ -229,8 +218,14 @@ async fn commit_change(
     Ok(user)
 }
 
-fn empty_response(committed: Result<Arc<User>, Failure>) -> HandlerResult {
-    committed.map(|_| Response::change_succeeded(&[]))
+/// Commits a change whose response has no payload.
+async fn commit_and_respond(
+    server: &ShardServer,
+    session: &Session,
+    what: &'static str,
+    change: UserChange,
+) -> HandlerResult {
+    commit_change(server, session, what, change).await.map(|_| Response::change_succeeded(&[]))
 }
 
 /// Converts the error of a user change, and logs it if the operator has to act on it.

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use corelog::internal::format::broker::{EnvelopeError, USERS_FILE, decode_users, encode_users};
@@ -24,16 +24,8 @@ struct UsersFileContents<'a> {
     users: Vec<Cow<'a, User>>,
 }
 
-/// The file of users, permissions and tokens cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot read {}: {cause}", path.display())]
-pub struct UsersFileError {
-    path: PathBuf,
-    cause: UsersFileErrorKind,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum UsersFileErrorKind {
+pub(crate) enum UsersFileError {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("it {0}")]
@@ -57,7 +49,7 @@ pub(crate) fn encode(table: &UserTable) -> Vec<u8> {
 
 /// Loads the stored users, or only the root user if there is no file. The root user's password hash
 /// is left empty, because it is stored in a separate file.
-pub(crate) fn load(data: &Path) -> Result<UserTable, UsersFileError> {
+pub(crate) fn load(data: &Path) -> Result<UserTable, String> {
     let path = data.join(NAME);
     let mut bytes = Vec::new();
     let limit = 2 * BYTES_MAX as u64;
@@ -69,34 +61,34 @@ pub(crate) fn load(data: &Path) -> Result<UserTable, UsersFileError> {
         }
         Err(error) => Err(error.into()),
     };
-    table.map_err(|cause| UsersFileError { path, cause })
+    table.map_err(|cause| format!("cannot read {}: {cause}", path.display()))
 }
 
 /// Whether the file is undamaged. A file from a newer release counts as undamaged.
 pub(crate) fn is_undamaged(bytes: &[u8]) -> bool {
-    !matches!(decode(bytes), Err(UsersFileErrorKind::Corrupt(_)))
+    !matches!(decode(bytes), Err(UsersFileError::Corrupt(_)))
 }
 
-pub(crate) fn decode(bytes: &[u8]) -> Result<UserTable, UsersFileErrorKind> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<UserTable, UsersFileError> {
     let json = decode_users(bytes).map_err(|why| match why {
-        EnvelopeError::Corrupt(how) => UsersFileErrorKind::Corrupt(how),
-        EnvelopeError::Newer { .. } => UsersFileErrorKind::NewerFormatVersion(why),
+        EnvelopeError::Corrupt(how) => UsersFileError::Corrupt(how),
+        EnvelopeError::Newer { .. } => UsersFileError::NewerFormatVersion(why),
     })?;
     // Discard the parser's message, because it could quote a password hash.
     table_from_contents(
-        serde_json::from_str(json).map_err(|_| UsersFileErrorKind::Corrupt("invalid JSON"))?,
+        serde_json::from_str(json).map_err(|_| UsersFileError::Corrupt("invalid JSON"))?,
     )
 }
 
-fn table_from_contents(contents: UsersFileContents<'_>) -> Result<UserTable, UsersFileErrorKind> {
+fn table_from_contents(contents: UsersFileContents<'_>) -> Result<UserTable, UsersFileError> {
     let UsersFileContents { next_id, users } = contents;
     let users = users.into_iter().map(|user| (user.id, Arc::new(user.into_owned())));
     let users: BTreeMap<_, _> = users.collect();
     if users.range(next_id..).next().is_some() {
-        return Err(UsersFileErrorKind::Corrupt("a user's id was never issued"));
+        return Err(UsersFileError::Corrupt("a user's id was never issued"));
     }
     if !users.contains_key(&ROOT_ID) {
-        return Err(UsersFileErrorKind::Corrupt("no root user"));
+        return Err(UsersFileError::Corrupt("no root user"));
     }
     Ok(UserTable::new(next_id, users))
 }

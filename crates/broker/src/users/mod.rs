@@ -18,7 +18,6 @@ mod user;
 
 use std::time::SystemTime;
 
-pub use file::UsersFileError;
 pub(crate) use permissions::{
     Grant, GrantsByResourceId, PermissionFlags, Permissions, ResourceCreationTimeLookup,
 };
