@@ -104,7 +104,6 @@ impl Broker {
         }
         changes.extend(client_limits.reserve_descriptors(&mut resources));
         changes.iter().for_each(|change| events::log_limit_adjusted(change));
-
         let port = BoundPort::bind(config.listen).map_err(listen_error(config.listen, "listen"))?;
         let bind = |address| TcpListener::bind(address).map_err(listen_error(address, "metrics"));
         let metrics = config.metrics.map(bind).transpose()?;
@@ -176,7 +175,7 @@ impl Broker {
         node.iter().for_each(|node| users.enable_replication(node.cluster()));
         let authenticator = Authenticator::start(
             hasher,
-            client_limits.failed_logins as u32,
+            client_limits.failed_logins,
             client_limits.connections.min(QUEUED_LOGINS_MAX),
         );
         let authenticator = authenticator.map_err(thread_error)?;

@@ -61,7 +61,6 @@ fn parse(text: &str) -> Result<Vec<FileEntry>, (usize, String)> {
     for (key, value) in pairs {
         let line = line_at(key.span().start);
         let key = key.get_ref();
-
         let option = options::option_index_of(&canonical_key(key))
             .ok_or_else(|| (line, unknown_key_message(key, value)))?;
         if let Some(first) = entries.iter().find(|entry| entry.option_index == option) {

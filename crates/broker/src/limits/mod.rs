@@ -93,7 +93,8 @@ pub struct ClientsMay {
     ///
     /// For IPv6, an address is one /64 network.
     #[arg(value_name = "N", default_value = "20")]
-    pub failed_logins: usize,
+    #[arg(value_parser = |n: &str| n.parse::<u64>().map(|n| u32::try_from(n).unwrap_or(u32::MAX)))]
+    pub failed_logins: u32,
     /// Close a connection that has not logged in within this time.
     #[arg(value_name = "TIME", value_parser = time, default_value = "1m")]
     pub login_timeout: Duration,
@@ -136,7 +137,7 @@ impl ClientsMay {
             ("connections_per_shard", self.connections_per_shard.unwrap_or(1), 1, usize::MAX),
             ("frame_bytes", self.frame_bytes, SMALL_BODY_BYTES_MAX + HEADER_LEN, FRAME_BYTES_MAX),
             ("frame_memory", self.frame_memory, MIB, usize::MAX),
-            ("failed_logins", self.failed_logins, 1, u32::MAX as usize),
+            ("failed_logins", self.failed_logins as usize, 1, usize::MAX),
             ("reply_memory", self.reply_memory, MIB, usize::MAX),
         ];
         for (name, value, min, max) in counts {

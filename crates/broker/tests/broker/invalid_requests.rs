@@ -70,7 +70,6 @@ fn an_invalid_batch_is_refused_with_its_error_code() {
     // Send a valid batch. The poll must return only its two messages, which shows that no refused
     // batch was stored.
     assert_eq!(send(2, &good), 0);
-
     assert_eq!(client.poll(0, PollFrom::First, 10).messages.len(), 2);
 }
 
@@ -217,7 +216,6 @@ fn a_new_login_with_the_same_client_id_fences_the_old_connection() {
     });
     new.execute(128, &encode_name("s")).expect_ok();
     assert!(new.query(120, &path).body.is_empty(), "nothing was stored");
-
     assert_eq!(new.poll(0, PollFrom::First, 10).messages.len(), 1, "nothing was sent");
 }
 

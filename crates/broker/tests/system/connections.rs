@@ -25,7 +25,6 @@ fn a_thousand_idle_connections_do_not_block_other_clients() {
     for number in 0..200 {
         client.send_ok(number % 2, &["x"]);
     }
-
     assert_eq!(client.poll(1, PollFrom::First, 1000).messages.len(), 100);
     for mut client in idle.into_iter().step_by(100) {
         assert_eq!(client.query(1, &[]).status(), 0, "idle connections stay open");

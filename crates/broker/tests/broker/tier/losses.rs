@@ -79,7 +79,6 @@ fn polls_skip_lost_messages_only_after_the_operator_accepts_their_loss() {
             poll_offsets_and_final_status(&mut broker),
             (vec![1, 3, 8, 9, 10, 11, 12, 14], 0)
         );
-
         assert_eq!(broker.client.poll(0, PollFrom::Timestamp(1), 1).messages[0].0, 1);
         broker.http.await_metric_value("corelog_damaged_segments", 0.0);
         fixture.run("scrub", 0, "damaged: 0");
