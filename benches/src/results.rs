@@ -156,8 +156,7 @@ pub(crate) struct SameSyncRateBaseline {
     pub(crate) raw_io_syncs: u64,
     #[serde(rename = "ceiling_bytes")]
     pub(crate) raw_io_bytes: u64,
-    /// The engine's number of syncs, or `None` if it synced every write.
-    pub(crate) engine_syncs: Option<u64>,
+    pub(crate) engine_syncs: u64,
     pub(crate) engine_bytes: u64,
     /// True if the baseline reached its limit of one sync per request, and so may have synced less
     /// often than the engine.

@@ -22,10 +22,10 @@ pub(crate) enum RunError {
     /// At the requested rate, the interval between appends is longer than the whole phase.
     #[error(
         "at this --rate, appends are {} s apart, which is longer than --duration; raise one of \
-         them, or lower {flags_to_lower}",
+         them, or lower --batch-messages",
         corelog_cli::units::three_significant_digits(*.interval_s)
     )]
-    RateTooLow { interval_s: f64, flags_to_lower: &'static str },
+    RateTooLow { interval_s: f64 },
     /// The working directory could not be used.
     #[error("{0}")]
     WorkDir(WorkDirError),

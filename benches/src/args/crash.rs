@@ -1,20 +1,17 @@
 //! The flags of `crash`.
 
-use std::time::Duration;
-
 use clap::Args;
 use corelog::machine::Runtime;
 
 use super::WorkDirArgs;
 use super::journal::JournalArgs;
 use super::run::{default_shards, sizes_within_batch_limit};
-use super::topic_storage::TopicStorageArgs;
+use super::topic_storage::parse_segment_size;
 use super::units::RangeArg;
-use crate::engine_adapter::Ack;
-use crate::phases::schedule::ArrivalDistribution;
-use crate::raw_io::Shape;
+use crate::engine_adapter::{Ack, TopicStorageOptions};
 use crate::run::Settings;
 use crate::run::preset::Preset;
+use crate::size::Size;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CrashArgs {
@@ -66,11 +63,6 @@ pub(crate) struct CrashArgs {
     #[arg(long, value_name = "SIZE|A..B", default_value = "1..2000")]
     message_size: RangeArg<u64>,
 
-    /// User headers per message
-    #[arg(long, value_name = "N", default_value_t = 0,
-          value_parser = clap::value_parser!(u16).range(0..=100))]
-    headers: u16,
-
     /// When an append is acknowledged; appended does not survive a kill
     #[arg(long, value_enum, default_value = "written")]
     ack: Ack,
@@ -79,70 +71,48 @@ pub(crate) struct CrashArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
 
-    // These come last, because a help heading applies to all flags that follow it.
+    /// Seal segments at this size: a multiple of 512 from 1MiB to 1GiB
+    #[arg(long, value_name = "SIZE", value_parser = parse_segment_size)]
+    segment_size: Option<Size>,
+
+    // This comes last, because a help heading applies to all flags that follow it.
     #[command(flatten)]
     journal: JournalArgs,
-
-    #[command(flatten)]
-    log: TopicStorageArgs,
 }
 
 impl CrashArgs {
     /// Returns the settings that the flags select on a machine with `cpus` CPUs.
     pub(crate) fn settings(&self, cpus: usize) -> Result<Settings, String> {
-        let log = self.log.options();
-        if self.ack == Ack::Appended && !log.enforce_fsync {
+        if self.ack == Ack::Appended {
             return Err(
                 "--ack appended does not guarantee that data survives a kill; use written or \
                  durable"
                     .to_owned(),
             );
         }
-        if log.has_retention() {
-            return Err("--retention-size and --retention-time delete the data to be verified; \
-                        omit them"
-                .to_owned());
-        }
+
         let shards = self.shards.unwrap_or_else(|| default_shards(cpus));
         let journal = self.journal.options();
         // A shard with few partitions does not use its journal.
         let partitions = if journal.is_some() { (32 * u32::from(shards)).min(1000) } else { 4 };
+        let segment_bytes = self.segment_size.map(|size| size.0);
         Ok(Settings {
-            preset: Preset::Standard,
             runtime: self.runtime,
             steps: Vec::new(),
             shards,
             partitions: self.partitions.unwrap_or(partitions),
             producers: self.producers,
             in_flight_per_producer: self.in_flight,
-            poll_phase_consumers: 1,
-            tail_consumers: 0,
-            catch_up_consumers: 0,
-            shuffle_partitions: true,
-            partition_zipf_exponent: 0.0,
             batch_sizes: sizes_within_batch_limit(
                 self.batch_messages.0.clone(),
                 self.message_size.0.clone(),
-                self.headers,
             )?,
             ack: self.ack,
-            log,
+            log: TopicStorageOptions { segment_bytes, ..TopicStorageOptions::default() },
             journal,
-            rate: None,
-            arrivals: ArrivalDistribution::default(),
-            appends_per_burst: 1,
-            total_bytes: 0,
-            duration: None,
-            warm_up: Duration::ZERO,
-            rounds: 1,
-            optional_rounds: 0,
-            time_limit: None,
-            poll_bytes_max: 2 << 20,
-            durable_append_samples: 0,
             durable_phase_producers: 1,
-            durable_phase_time: None,
-            baseline_shape: Shape { block: 1 << 20, depth: 4, rings: 1 },
             seed: self.seed,
+            ..Settings::of_preset(Preset::Standard)
         })
     }
 }
@@ -165,7 +135,6 @@ mod tests {
     fn crash_rejects_flags_that_allow_data_loss() {
         assert_eq!(parse_producer_count(""), Ok(2));
         assert_eq!(parse_producer_count("--ack durable --producers 3"), Ok(3));
-        assert_eq!(parse_producer_count("--ack appended --enforce-fsync"), Ok(2));
         assert!(parse_producer_count("--ack appended").unwrap_err().contains("--ack appended"));
         assert!(
             parse_producer_count("--retention-size 1G").unwrap_err().contains("--retention-size")

@@ -9,18 +9,6 @@ pub(super) const RUN_SHORT_HELP_OPTIONS: &str =
 pub(super) const CRASH_SHORT_HELP_OPTIONS: &str =
     "dir keep json lives batches shards partitions batch-messages message-size ack journal";
 
-/// The topic options that `crash` refuses or always ignores.
-pub(super) const CRASH_INAPPLICABLE_OPTIONS: &str =
-    "retention-* flush-after messages-required-to-save size-of-messages-required-to-save";
-
-/// Hides these options from both `-h` and `--help`.
-pub(super) fn hide_options(list: &'static str) -> impl Fn(Arg) -> Arg {
-    move |arg| {
-        let is_hidden = arg.get_long().is_some_and(|name| is_listed(list, name));
-        arg.hide(is_hidden)
-    }
-}
-
 /// Hides all options but the `common` ones from `-h`. `--help` still lists them.
 pub(super) fn limit_short_help_to(common: &'static str) -> impl Fn(Arg) -> Arg {
     move |arg| {
@@ -50,7 +38,7 @@ pub(super) const CRASH_EXAMPLES: &str = "\
 Examples:
   corelog-bench crash --dir /mnt/disk/bench --lives 100 --journal
 
--h omits the tuning and topic options; --help has all.";
+-h omits the tuning options; --help has all.";
 
 pub(super) const VERIFY_EXAMPLES: &str = "\
 Examples:

@@ -1,31 +1,25 @@
 //! Detects options that have no effect in combination with the other options.
 //!
 //! Released command lines must keep working, so such an option causes a warning and not an error.
-//! Each command has a table that lists all of its options, so a new option must be classified.
+//! A command with such options has a table that lists all of its options, so a new option must be classified.
 
 use corelog_cli::ignored_options::{GivenOptions, Rule};
 
-use super::{MicroBenchCompareArgs, RawIoBaselineArgs, RunArgs, VerifyArgs};
-use crate::engine_adapter::Ack;
+use super::{MicroBenchCompareArgs, RawIoBaselineArgs, RunArgs};
 use crate::raw_io::sweep::measurement_bytes;
 use crate::run::Settings;
 use crate::run::preset::RoundStep;
 
 /// Returns a rule for options that never cause a warning: they always take effect or are rejected.
-const fn rule_for_always_effective_options(options: &str) -> Rule<'_> {
+const fn always_effective(options: &str) -> Rule<'_> {
     (options, false, "")
 }
 
-const COMMON_OPTIONS: Rule<'_> = rule_for_always_effective_options("dir keep quiet json");
-const ENGINE_OPTIONS: Rule<'_> =
-    rule_for_always_effective_options("runtime shards seed journal journal-bytes");
+const COMMON_OPTIONS: Rule<'_> = always_effective("dir keep quiet json");
 
-const WORKLOAD_OPTIONS: &str = "partitions batch-messages message-size headers ack producers in-flight \
-                        enforce-fsync segment-size messages-required-to-save \
-                        size-of-messages-required-to-save flush-after preallocate retention-size \
-                        retention-time no-verify-reads";
-const RUN_WORKLOAD_OPTIONS: &str = "verify total warm-up entropy shuffle skew consumers tail catch-up \
-                            poll-size ceiling-block ceiling-depth";
+const APPEND_PHASE_OPTIONS: &str = "partitions batch-messages message-size ack producers in-flight \
+                                    segment-size retention-* verify total consumers tail catch-up \
+                                    ceiling-*";
 
 /// The options on the command line.
 #[derive(Debug)]
@@ -46,13 +40,10 @@ impl ExplicitOptions<'_> {
         let no_append = "no effect, because this preset has no append phase; use another preset";
         let idle = "each partition is read by one consumer, so the others are idle; raise \
                     --partitions";
-        let [ack, buffering] = acknowledgement_rules(run);
         self.warnings(&[
             COMMON_OPTIONS,
-            ENGINE_OPTIONS,
-            rule_for_always_effective_options("hdr csv html rounds duration rate arrivals burst"),
-            (WORKLOAD_OPTIONS, !run.has_step(RoundStep::Append), no_append),
-            (RUN_WORKLOAD_OPTIONS, !run.has_step(RoundStep::Append), no_append),
+            always_effective("runtime shards seed journal* hdr csv html rounds duration rate"),
+(APPEND_PHASE_OPTIONS, !run.has_step(RoundStep::Append), no_append),
             (
                 "durable-samples",
                 !run.has_step(RoundStep::DurableSingleProducer) && run.durable_append_samples > 0,
@@ -68,32 +59,18 @@ impl ExplicitOptions<'_> {
                 !run.has_step(RoundStep::Poll),
                 "no effect, because this preset has no poll phase; use another preset",
             ),
-            (
-                "poll-size no-verify-reads",
-                !run.has_step(RoundStep::Poll) && run.tail_consumers + run.catch_up_consumers == 0,
-                "no effect, because no poll is measured; use another preset or --catch-up",
-            ),
+            
             ("consumers", exceeds_partitions(args.consumers), idle),
             ("tail", exceeds_partitions(args.tail), idle),
             ("catch-up", exceeds_partitions(args.catch_up), idle),
-            (
-                "shuffle skew",
-                runs.iter().all(|run| run.partitions == 1),
-                "no effect on a single partition; raise --partitions",
-            ),
-            (
-                "entropy",
-                run.batch_sizes.payload.end <= 1,
-                "no effect on empty payloads; raise --message-size",
-            ),
+            
             (
                 "in-flight",
                 run.rate.is_some(),
                 "with --rate, the schedule decides how many appends are in flight, and this can \
                  only raise their limit; omit --rate for a closed loop",
             ),
-            ack,
-            buffering,
+            
             (
                 "retention-size retention-time",
                 run.has_step(RoundStep::Startup),
@@ -119,26 +96,11 @@ impl ExplicitOptions<'_> {
         ])
     }
 
-    pub(crate) fn crash_warnings(&self, settings: &Settings) -> Vec<String> {
-        let [ack, buffering] = acknowledgement_rules(settings);
-        let others = rule_for_always_effective_options("lives batches");
-        self.warnings(&[
-            COMMON_OPTIONS,
-            ENGINE_OPTIONS,
-            rule_for_always_effective_options(WORKLOAD_OPTIONS),
-            others,
-            ack,
-            buffering,
-        ])
-    }
-
     pub(crate) fn raw_io_baseline_warnings(&self, args: &RawIoBaselineArgs) -> Vec<String> {
         let total = args.total.0;
         self.warnings(&[
             COMMON_OPTIONS,
-            rule_for_always_effective_options(
-                "blocks depths rings rounds synced-samples synced-time",
-            ),
+            always_effective("blocks depths rings rounds synced-samples synced-time"),
             (
                 "total",
                 args.block_and_depth_combinations()
@@ -147,26 +109,13 @@ impl ExplicitOptions<'_> {
                 "not reached, because a measurement ends after 16,384 requests per ring; raise \
                  --blocks or --rounds",
             ),
-            (
-                "synced-blocks synced-depths",
-                args.synced_time.0.is_zero(),
-                "no effect, because concurrent synced writes are skipped; raise --synced-time",
-            ),
-        ])
-    }
-
-    pub(crate) fn verify_warnings(&self, args: &VerifyArgs, partitions: u32) -> Vec<String> {
-        let idle = format!("each partition has one reader; use at most {partitions}");
-        self.warnings(&[
-            rule_for_always_effective_options("quiet json"),
-            ("readers", args.readers > partitions, &idle),
         ])
     }
 
     pub(crate) fn micro_bench_compare_warnings(&self, args: &MicroBenchCompareArgs) -> Vec<String> {
         let is_invalid = args.least.is_nan() || args.least < 0.0;
         let least = ("least", is_invalid, "no effect; use a percentage of at least 0");
-        self.warnings(&[rule_for_always_effective_options("confidence json"), least])
+        self.warnings(&[always_effective("confidence json"), least])
     }
 
     /// Returns one warning per rule that applies to an option on the command line. Each option
@@ -177,28 +126,10 @@ impl ExplicitOptions<'_> {
     }
 }
 
-fn acknowledgement_rules(settings: &Settings) -> [Rule<'static>; 2] {
-    let ack = settings.ack;
-    let enforce_fsync = settings.log.enforce_fsync;
-    [
-        (
-            "ack",
-            enforce_fsync && ack != Ack::Durable,
-            "no effect, because --enforce-fsync makes every append durable; omit one of them",
-        ),
-        (
-            "messages-required-to-save size-of-messages-required-to-save flush-after",
-            enforce_fsync || ack != Ack::Appended,
-            "no effect, because an append that waits for its write is not buffered; use `run \
-             --ack appended` without --enforce-fsync",
-        ),
-    ]
-}
-
 /// Whether even the busiest partition stays within its first segment, which retention by size
 /// never deletes.
 fn run_seals_no_segment(run: &Settings) -> bool {
-    let is_even = run.partition_zipf_exponent == 0.0 && u32::from(run.producers) <= run.partitions;
+    let is_even = u32::from(run.producers) <= run.partitions;
     let shares = u64::from(run.rounds) * if is_even { u64::from(run.partitions) } else { 1 };
     let segment = run.log.segment_bytes.unwrap_or(corelog::TopicConfig::default().segment_bytes);
     run.duration.is_none() && run.log.message_expiry.is_none() && run.total_bytes / shares < segment

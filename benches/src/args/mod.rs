@@ -60,7 +60,6 @@ pub(crate) enum Command {
     ///
     /// Exit status: 0 success, 1 missing or different data, 2 usage or I/O error, 130 interrupted.
     #[command(after_help = help::CRASH_EXAMPLES, mut_args = help::limit_short_help_to(help::CRASH_SHORT_HELP_OPTIONS))]
-    #[command(mut_args = help::hide_options(help::CRASH_INAPPLICABLE_OPTIONS))]
     Crash(CrashArgs),
     /// Verify every byte and checksum in the files that --keep left, without the engine
     ///
@@ -126,7 +125,7 @@ mod tests {
 
     #[test]
     fn the_topic_options_heading_covers_only_the_topic_flags() {
-        for (command, flags) in [("run", 9), ("crash", 9)] {
+        for (command, flags) in [("run", 3), ("crash", 0)] {
             let mut cli = Cli::command();
             let command = cli.find_subcommand_mut(command).unwrap();
             let headed = |arg: &&clap::Arg| arg.get_help_heading() == Some("Topic options");

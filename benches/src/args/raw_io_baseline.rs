@@ -7,6 +7,10 @@ use super::{BlockSize, WorkDirArgs};
 use crate::raw_io::{Layout, Many, Method, Shape};
 use crate::size::Size;
 
+/// The block sizes and queue depths of the concurrent synced writes.
+const SYNCED_WRITE_BLOCK_BYTES: [usize; 2] = [4 << 10, 64 << 10];
+const SYNCED_WRITE_DEPTHS: [usize; 3] = [1, 8, 64];
+
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RawIoBaselineArgs {
     #[command(flatten)]
@@ -43,14 +47,6 @@ pub(crate) struct RawIoBaselineArgs {
     #[arg(long, value_name = "N", default_value_t = 500)]
     pub(crate) synced_samples: u32,
 
-    /// Block sizes for concurrent synced writes
-    #[arg(long, value_name = "SIZE,..", value_delimiter = ',', default_value = "4KiB,64KiB")]
-    pub(crate) synced_blocks: Vec<BlockSize>,
-
-    /// Queue depths for concurrent synced writes
-    #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,8,64", value_parser = parse_queue_depth)]
-    pub(crate) synced_depths: Vec<u16>,
-
     /// Duration of each concurrent synced write measurement; 0s skips them
     #[arg(long, value_name = "TIME", default_value = "200ms")]
     pub(crate) synced_time: DurationArg,
@@ -77,8 +73,8 @@ impl RawIoBaselineArgs {
             return Vec::new();
         }
         let mut all = Vec::new();
-        for block in self.synced_blocks.iter().map(|block| block.bytes) {
-            for depth in self.synced_depths.iter().map(|depth| usize::from(*depth)) {
+        for block in SYNCED_WRITE_BLOCK_BYTES {
+            for depth in SYNCED_WRITE_DEPTHS {
                 for method in [Method::Dsync, Method::LinkedFdatasync] {
                     all.push(Many { layout: Layout::Regions, method, block, depth });
                 }
@@ -110,14 +106,11 @@ mod tests {
         let parse = |flag, list| {
             let cli = Cli::try_parse_from(["corelog-bench", "ceiling", flag, list]).ok()?;
             let Command::RawIo(args) = cli.command else { return None };
-            Some((args.blocks, args.depths, args.synced_blocks, args.synced_depths))
+            Some((args.blocks, args.depths))
         };
-        for (flag, spaced, plain) in [
-            ("--blocks", "4k, 8k", "4096,8192"),
-            ("--synced-blocks", "4k , 8k ", "4096,8192"),
-            ("--depths", "2, 3", "2,3"),
-            ("--synced-depths", " 2 ,3", "2,3"),
-        ] {
+        for (flag, spaced, plain) in
+            [("--blocks", "4k, 8k", "4096,8192"), ("--depths", "2, 3", "2,3")]
+        {
             assert_eq!(parse(flag, spaced).expect(flag), parse(flag, plain).unwrap());
             assert_eq!(parse(flag, " 0"), None);
         }

@@ -14,16 +14,11 @@ use super::units::{DurationArg, RangeArg};
 use super::{BlockSize, OutputArgs, Percentiles, WorkDirArgs};
 use crate::content::Sizes;
 use crate::engine_adapter::Ack;
-use crate::phases::schedule::ArrivalDistribution;
 use crate::raw_io::Shape;
 use crate::report::Detail;
 use crate::run::preset::{Preset, RoundStep};
 use crate::run::{Rate, Settings};
 use crate::size::Size;
-
-/// An upper bound on the encoded size of a user header: a kind and a length for both key and value,
-/// 9 bytes for a key such as `key-10`, and a 64-bit value.
-const USER_HEADER_BYTES: u64 = 2 * 5 + 9 + 8;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RunArgs {
@@ -74,25 +69,12 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "TIME")]
     pub(crate) duration: Option<DurationArg>,
 
-    /// Exclude appends acknowledged during this initial period from the results
-    #[arg(long, value_name = "TIME", default_value = "0s")]
-    pub(crate) warm_up: DurationArg,
-
     /// Send at a fixed rate, such as 200MB/s, 1Gbit/s or 50000msg/s
     ///
     /// This is an open loop: latency is measured from the scheduled start. The default is a closed
     /// loop, which sends as fast as appends are acknowledged.
     #[arg(long, value_name = "RATE")]
     pub(crate) rate: Option<Rate>,
-
-    /// Distribution of send times with --rate
-    #[arg(long, value_enum, default_value = "even", requires = "rate")]
-    pub(crate) arrivals: ArrivalDistribution,
-
-    /// Appends per producer that --rate schedules at the same instant
-    #[arg(long, value_name = "N", default_value_t = 1, requires = "rate",
-          value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    pub(crate) burst: u32,
 
     /// Messages per batch, or a range A..B sampled per batch [default: 1000]
     #[arg(long, value_name = "N|A..B")]
@@ -102,16 +84,6 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "SIZE|A..B")]
     pub(crate) message_size: Option<RangeArg<u64>>,
 
-    /// User headers per message
-    #[arg(long, value_name = "N", default_value_t = 0,
-          value_parser = clap::value_parser!(u16).range(0..=100))]
-    pub(crate) headers: u16,
-
-    /// Percentage of each payload that is random; the rest is zeros (for storage that compresses)
-    #[arg(long, value_name = "PERCENT", default_value_t = 100,
-          value_parser = clap::value_parser!(u8).range(0..=100))]
-    pub(crate) entropy: u8,
-
     /// When an append is acknowledged
     #[arg(long, value_enum, default_value = "durable")]
     pub(crate) ack: Ack,
@@ -119,14 +91,6 @@ pub(crate) struct RunArgs {
     /// Number of producer threads; each appends to its own subset of the partitions [default: 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=4096))]
     pub(crate) producers: Option<u16>,
-
-    /// Every producer appends to every partition, in random order
-    #[arg(long)]
-    pub(crate) shuffle: bool,
-
-    /// Like --shuffle, with a Zipf distribution: partition K has weight (K+1)^-S (YCSB uses 0.99)
-    #[arg(long, value_name = "S", value_parser = parse_zipf_exponent)]
-    pub(crate) skew: Option<f64>,
 
     /// Appends in flight per producer [default: 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
@@ -149,10 +113,6 @@ pub(crate) struct RunArgs {
     /// as fit into a minute; 9 with --total or the fsync preset; 1 with --duration]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: Option<u32>,
-
-    /// Maximum bytes per poll response
-    #[arg(long, value_name = "SIZE", default_value = "2MiB")]
-    pub(crate) poll_size: Size,
 
     /// Durable appends per round, and raw synced writes per way to sync, each for at most about
     /// 1 s; 0 skips both
@@ -233,9 +193,7 @@ impl RunArgs {
         if total == 0 {
             return Err("--total must be greater than 0".to_owned());
         }
-        if self.poll_size.0 == 0 {
-            return Err("--poll-size must be greater than 0".to_owned());
-        }
+
         let shards = self.shards.unwrap_or_else(|| default_shards(cpus));
         check_shard_count(shards, cpus, Resources::detect().memory_bytes)?;
         let producers = self.producers.unwrap_or(workload.producers);
@@ -248,7 +206,6 @@ impl RunArgs {
             (log.max_topic_size, log.message_expiry) = (None, None);
         }
         let mut settings = Settings {
-            preset: self.preset,
             runtime: self.runtime,
             steps: self.selected_steps(workload.steps),
             shards,
@@ -258,22 +215,15 @@ impl RunArgs {
             poll_phase_consumers: self.consumers.unwrap_or_else(|| producers.into()),
             tail_consumers: self.tail.unwrap_or(workload.tail_consumers),
             catch_up_consumers: self.catch_up.unwrap_or(workload.catch_up_consumers),
-            shuffle_partitions: self.shuffle || self.skew.is_some() || workload.shuffle_partitions,
-            partition_zipf_exponent: self.skew.unwrap_or(0.0),
             batch_sizes: self.batch_and_message_sizes()?,
             ack: self.ack,
             log,
             journal: self.journal.options(),
             rate: self.rate,
-            arrivals: self.arrivals,
-            appends_per_burst: self.burst,
             total_bytes: total,
             duration: self.duration.map(|time| time.0),
-            warm_up: self.warm_up.0,
             rounds: self.rounds.unwrap_or(rounds),
-            optional_rounds: 0,
             time_limit: is_default.then_some(DEFAULT_RUN_TIME_LIMIT),
-            poll_bytes_max: usize::try_from(self.poll_size.0).unwrap_or(usize::MAX),
             durable_append_samples: self.durable_samples,
             durable_phase_producers: self.durable_producers,
             durable_phase_time: self.durable_time.map(|time| time.0),
@@ -283,6 +233,7 @@ impl RunArgs {
                 rings: usize::from(shards),
             },
             seed: self.seed,
+            ..Settings::of_preset(self.preset)
         };
         if is_default && settings.has_step(RoundStep::Append) && !self.preset.has_multiple_runs() {
             settings.rounds = *LONG_ROUNDS.end();
@@ -311,10 +262,7 @@ impl RunArgs {
         let workload = self.preset.workload();
         let messages = self.batch_messages.clone().map_or(workload.batch_messages, |range| range.0);
         let payload = self.message_size.clone().map_or(workload.message_bytes, |range| range.0);
-        Ok(Sizes {
-            entropy_percent: self.entropy,
-            ..sizes_within_batch_limit(messages, payload, self.headers)?
-        })
+        sizes_within_batch_limit(messages, payload)
     }
 }
 
@@ -326,16 +274,10 @@ fn parse_durable_phase_duration(text: &str) -> Result<DurationArg, String> {
     Err("expected a duration from 10ms to 10s".to_owned())
 }
 
-fn parse_zipf_exponent(text: &str) -> Result<f64, String> {
-    let exponent = text.parse::<f64>().ok().filter(|exponent| (0.0..=10.0).contains(exponent));
-    exponent.ok_or_else(|| "expected a number from 0 to 10".to_owned())
-}
-
 /// Checks that the largest possible batch is within the format's limit, and returns the sizes.
 pub(super) fn sizes_within_batch_limit(
     messages: std::ops::Range<u32>,
     payload: std::ops::Range<u64>,
-    headers: u16,
 ) -> Result<Sizes, String> {
     if messages.start == 0 {
         return Err("--batch-messages must be at least 1".to_owned());
@@ -343,14 +285,13 @@ pub(super) fn sizes_within_batch_limit(
     let limit = corelog_format::BATCH_BYTES_MAX;
     let count = messages.end - 1;
     let bytes = payload.end - 1;
-    let of_headers = u64::from(headers) * USER_HEADER_BYTES;
-    let frame = bytes.checked_add(FRAME_HEADER_LEN as u64 + of_headers);
+    let frame = bytes.checked_add(FRAME_HEADER_LEN as u64);
     let frames = frame.and_then(|frame| frame.checked_mul(u64::from(count)));
     let batch = frames.and_then(|frames| frames.checked_add(BATCH_HEADER_LEN as u64));
     match batch {
         Some(batch) if batch <= limit => {
             let payload = payload.start as usize..payload.end as usize;
-            Ok(Sizes { messages, payload, headers, entropy_percent: 100 })
+            Ok(Sizes { messages, payload })
         }
         _ => Err(format!(
             "{count} messages of {bytes} bytes exceed the batch limit of {limit} bytes; lower \
@@ -393,7 +334,7 @@ fn check_flag_combinations(settings: &Settings) -> Result<(), String> {
                     --catch-up read; use either retention or those consumers"
             .to_owned());
     }
-    if steps.contains(&RoundStep::Startup) && *ack == Ack::Appended && !log.enforce_fsync {
+    if steps.contains(&RoundStep::Startup) && *ack == Ack::Appended {
         return Err("--ack appended does not guarantee that data survives a kill, which the \
                     recovery preset verifies; use written or durable"
             .to_owned());
@@ -449,10 +390,7 @@ mod tests {
         assert_eq!((settings.partitions, settings.producers, settings.rounds), (4, 4, 6));
         assert_eq!((settings.round_bytes(), settings.optional_rounds), (2_000_000_000, 3));
         assert_eq!(settings.batch_sizes, Sizes::fixed(1000, 1000));
-        assert_eq!(
-            (settings.rate, settings.duration, settings.warm_up),
-            (None, None, Duration::ZERO)
-        );
+        assert_eq!((settings.rate, settings.duration), (None, None));
         assert_eq!((settings.ack, settings.log), (Ack::Durable, TopicStorageOptions::default()));
         assert!(settings.time_limit.is_some());
         let shards = |cpus| args.settings(cpus).unwrap().shards;
@@ -507,28 +445,10 @@ mod tests {
         assert_eq!(of("--durable-samples 0").steps, [RoundStep::Append, RoundStep::Poll]);
         let mixed = of("mixed --tail 5");
         assert_eq!((mixed.tail_consumers, mixed.catch_up_consumers), (5, 2));
-        assert!(
-            of("shuffle").shuffle_partitions
-                && of("--shuffle").shuffle_partitions
-                && !of("").shuffle_partitions
-        );
-        let skewed = of("--skew 0.99 --entropy 25");
-        assert_eq!(
-            (
-                skewed.shuffle_partitions,
-                skewed.partition_zipf_exponent,
-                skewed.batch_sizes.entropy_percent
-            ),
-            (true, 0.99, 25)
-        );
-        let random = of("--total 1G --rate 10M --arrivals poisson --burst 8");
-        assert_eq!((random.arrivals, random.appends_per_burst), (ArrivalDistribution::Poisson, 8));
-        let timed = of("--duration 30s --rate 10M --warm-up 2s");
+        assert!(of("shuffle").shuffle_partitions && !of("").shuffle_partitions);
+        let timed = of("--duration 30s --rate 10M");
         assert_eq!((timed.rounds, timed.duration), (1, Some(Duration::from_secs(30))));
-        assert_eq!(
-            (timed.rate, timed.warm_up),
-            (Some(Rate::BytesPerSecond(10_000_000)), Duration::from_secs(2))
-        );
+        assert_eq!(timed.rate, Some(Rate::BytesPerSecond(10_000_000)));
     }
 
     #[test]
@@ -541,7 +461,6 @@ mod tests {
             ("--producers 0", "--producers"),
             ("--batch-messages 0", "--batch-messages"),
             ("--rounds 0", "--rounds"),
-            ("--poll-size 0", "--poll-size"),
             ("--ceiling-block 1000", "--ceiling-block"),
             ("--ceiling-block 2GiB", "--ceiling-block"),
             ("--ceiling-block 0", "--ceiling-block"),
@@ -551,7 +470,6 @@ mod tests {
             ("nonsense", "nonsense"),
             ("--batch-messages 3..3", "is empty"),
             ("--message-size 1..80MiB", "lower --batch-messages"),
-            ("--headers 100 --message-size 67000", "lower --batch-messages"),
             ("--total 1G --duration 1s", "--duration"),
             ("--rate 10M", "--rate needs"),
             ("fsync --duration 5s", "fsync"),
@@ -559,15 +477,10 @@ mod tests {
             ("mixed --retention-size 2G", "--retention-size"),
             ("recovery --ack appended", "recovery"),
             ("--segment-size 1000", "--segment-size"),
-            ("--burst 5", "--rate"),
-            ("--arrivals poisson", "--rate"),
-            ("--entropy 101", "--entropy"),
             ("--partitions 10001", "--partitions"),
             ("--producers 200 --partitions 10000", "lower one of them"),
             ("mixed --partitions 1001", "wait at every partition"),
             ("--percentiles 99,50", "smallest first"),
-            ("--skew=-1", "--skew"),
-            ("--skew NaN", "--skew"),
         ] {
             let error = parse_run(flags).unwrap_err();
             assert!(error.contains(word), "{flags}: {error}");

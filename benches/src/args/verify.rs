@@ -17,9 +17,4 @@ pub(crate) struct VerifyArgs {
     /// Write the results as JSON to FILE; - prints JSON instead of the text report
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
-
-    /// Number of partitions to read concurrently
-    #[arg(long, value_name = "N", default_value_t = 2,
-          value_parser = clap::value_parser!(u32).range(1..=64))]
-    pub(crate) readers: u32,
 }

@@ -59,9 +59,7 @@ fn the_checker_accepts_a_valid_log_split_at_any_byte() {
 
 #[test]
 fn batches_of_random_sizes_pass_and_any_flipped_byte_is_detected() {
-    let content =
-        Content::of(1, &Sizes { headers: 1, messages: 1..6, payload: 0..30, ..Sizes::fixed(1, 1) })
-            .unwrap();
+    let content = Content::of(1, &Sizes { messages: 1..6, payload: 0..30 }).unwrap();
     let log = sample_log(&content);
     check_log(&content, &[&log]).unwrap();
     for at in 0..log.len() {

@@ -66,8 +66,8 @@ pub fn main() -> ExitCode {
             _ => run_engine_benchmark(&args, &given),
         },
         Command::RawIo(args) => measure_baseline(&args, &given),
-        Command::Crash(args) => run_crash_test(&args, &given),
-        Command::Verify(args) => verify_data_of_earlier_run(&args, &given),
+        Command::Crash(args) => run_crash_test(&args),
+        Command::Verify(args) => verify_data_of_earlier_run(&args),
         Command::AppendUntilKilled(args) => {
             crash::append_until_killed(&args).map(|()| ExitCode::SUCCESS).map_err(Into::into)
         }
@@ -283,15 +283,11 @@ fn raise_and_report_resource_limits(runtime: Runtime, shards: u16, quiet: bool) 
     }
 }
 
-fn run_crash_test(
-    args: &CrashArgs,
-    given: &ExplicitOptions<'_>,
-) -> Result<ExitCode, Box<dyn Error>> {
+fn run_crash_test(args: &CrashArgs) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let settings = args.settings(cpus)?;
     let interrupt = Interrupt::on_signals()?;
     let outputs = OutputDestinations::try_from_args(&args.work_dir, &OutputArgs::default())?;
-    print_warnings(given.crash_warnings(&settings));
     raise_and_report_resource_limits(settings.runtime, settings.shards, outputs.is_quiet());
     // Declared first so that it outlives the working directory, whose removal on drop can be slow.
     let _slow_stop_guard = print_notice_on_slow_shutdown(&interrupt);
@@ -317,12 +313,9 @@ fn run_crash_test(
     Ok(exit_status_for(outcome.end_reason))
 }
 
-fn verify_data_of_earlier_run(
-    args: &VerifyArgs,
-    given: &ExplicitOptions<'_>,
-) -> Result<ExitCode, Box<dyn Error>> {
+fn verify_data_of_earlier_run(args: &VerifyArgs) -> Result<ExitCode, Box<dyn Error>> {
     let interrupt = Interrupt::on_signals()?;
-    let VerifyArgs { dir, quiet, json, .. } = args.clone();
+    let VerifyArgs { dir, quiet, json } = args.clone();
     let work_dir = WorkDirArgs { dir: Some(dir), keep: true, quiet, json };
     let outputs = OutputDestinations::try_from_args(&work_dir, &OutputArgs::default())?;
     let work_dir = WorkDir::revisit(&args.dir)?;
@@ -335,7 +328,6 @@ fn verify_data_of_earlier_run(
         )
         .into());
     };
-    print_warnings(given.verify_warnings(args, last.sent.partition_count()));
     let next = last.round.saturating_add(1);
     if work_dir.round_dir(next).exists() {
         print_warnings([format!("round {next} is incomplete and cannot be verified")]);
@@ -347,7 +339,7 @@ fn verify_data_of_earlier_run(
     let mut checked = VerifyResults::empty();
     for (number, round) in (0..).zip(kept) {
         progress.begin_item(number);
-        let stats = round.verify_kept_files(&work_dir, args.readers, &interrupt, &live)?;
+        let stats = round.verify_kept_files(&work_dir, &interrupt, &live)?;
         if interrupt.is_raised() {
             checked.end_reason = RunEndReason::Interrupted;
             break;
@@ -367,7 +359,7 @@ fn measure_baseline(
     given: &ExplicitOptions<'_>,
 ) -> Result<ExitCode, Box<dyn Error>> {
     args.validate()?;
-    warn_about_block_sizes(&args.work_dir, args.blocks.iter().chain(&args.synced_blocks));
+    warn_about_block_sizes(&args.work_dir, &args.blocks);
     let interrupt = Interrupt::on_signals()?;
     let outputs = OutputDestinations::try_from_args(&args.work_dir, &OutputArgs::default())?;
     print_warnings(given.raw_io_baseline_warnings(args));

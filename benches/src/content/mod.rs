@@ -37,22 +37,12 @@ pub struct Sizes {
     pub messages: Range<u32>,
     /// The payload size of a message in bytes.
     pub payload: Range<usize>,
-    /// The number of user headers per message. Each has a short key and an integer value.
-    pub headers: u16,
-    /// The percentage of a payload that is random, up to 100. The rest is zeros, which are highly
-    /// compressible.
-    pub entropy_percent: u8,
 }
 
 impl Sizes {
     /// Returns sizes with a fixed message count and payload size.
     pub fn fixed(messages: u32, payload_bytes: usize) -> Sizes {
-        Sizes {
-            messages: messages..messages + 1,
-            payload: payload_bytes..payload_bytes + 1,
-            headers: 0,
-            entropy_percent: 100,
-        }
+        Sizes { messages: messages..messages + 1, payload: payload_bytes..payload_bytes + 1 }
     }
 
     fn are_all_batches_same_size(&self) -> bool {
@@ -239,21 +229,6 @@ mod tests {
     }
 
     #[test]
-    fn the_non_random_part_of_a_payload_is_zeros() {
-        let zeros = |percent| {
-            let sizes = Sizes { entropy_percent: percent, ..Sizes::fixed(3, 1000) };
-            let content = Content::of(1, &sizes).unwrap();
-            let batch = Outbox::new(&content).batch(batch_id(0));
-            batch.iter().filter(|byte| **byte == 0).count()
-        };
-        // Subtract the zeros in the headers and those that occur by chance (one random byte in
-        // 256).
-        let none = zeros(100);
-        assert!((zeros(75) - none).abs_diff(750) < 50, "{none}, {}", zeros(75));
-        assert!((zeros(0) - none).abs_diff(3000) < 50, "{none}, {}", zeros(0));
-    }
-
-    #[test]
     fn every_generated_batch_is_valid_and_unique() {
         for (messages, payload) in [(1, 0), (1, 1), (3, 100), (50, 1000)] {
             let content = Content::new(5, messages, payload).unwrap();
@@ -303,7 +278,7 @@ mod tests {
 
     #[test]
     fn random_sizes_stay_within_their_ranges_and_cover_most_of_them() {
-        let sizes = Sizes { messages: 2..9, payload: 0..500, headers: 3, entropy_percent: 100 };
+        let sizes = Sizes { messages: 2..9, payload: 0..500 };
         let content = Content::of(5, &sizes).unwrap();
         let mut outbox = Outbox::new(&content);
         let mut counts = Vec::new();
@@ -320,7 +295,6 @@ mod tests {
             counts.push(batch.header().message_count as usize);
             for frame in batch.frames() {
                 payloads.push(frame.payload().len());
-                assert_eq!(frame.user_headers().iter().count(), 3);
             }
         }
         for (drawn, range) in [(counts, 2..9), (payloads, 0..500)] {

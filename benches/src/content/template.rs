@@ -2,8 +2,8 @@
 
 use corelog_format::layout::frame_header;
 use corelog_format::{
-    BATCH_HEADER_LEN, BatchBuilder, BatchHeader, BuildError, FRAME_HEADER_LEN, HeaderValue,
-    Message, UnverifiedBatch, checksum,
+    BATCH_HEADER_LEN, BatchBuilder, BatchHeader, BuildError, FRAME_HEADER_LEN, Message,
+    UnverifiedBatch, checksum,
 };
 use corelog_io::sim::Rng;
 
@@ -28,28 +28,21 @@ pub(super) struct BatchTemplate {
 }
 
 impl BatchTemplate {
-    /// Builds a batch with random sizes within `sizes`. Each payload is random bytes followed by
-    /// zeros.
+    /// Builds a batch with random sizes within `sizes`. The payloads are random.
     pub(super) fn new(rng: &mut Rng, sizes: &Sizes) -> Result<BatchTemplate, BuildError> {
         let count =
             random_in_range(rng, u64::from(sizes.messages.start), u64::from(sizes.messages.end));
         let mut builder = BatchBuilder::new();
         let mut payload = Vec::new();
         let mut frame_ends = Vec::new();
-        let keys: Vec<String> = (0..sizes.headers).map(|number| format!("key-{number}")).collect();
         for message in 0..count {
             let len = random_in_range(rng, sizes.payload.start as u64, sizes.payload.end as u64);
             payload.clear();
             payload.resize(len as usize, 0);
-            let random = payload.len() * usize::from(sizes.entropy_percent) / 100;
-            rng.fill(&mut payload[..random]);
+            rng.fill(&mut payload);
             let id = u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64());
-            let headers: Vec<(&str, HeaderValue<'_>)> = keys
-                .iter()
-                .map(|key| (key.as_str(), HeaderValue::Uint64(rng.next_u64())))
-                .collect();
             let time = ORIGIN_TIMESTAMP_US + message;
-            let message = Message::new(&payload).id(id).origin_timestamp(time).headers(&headers);
+            let message = Message::new(&payload).id(id).origin_timestamp(time);
             builder.push(message)?;
         }
         let bytes = builder.finish()?;

@@ -4,7 +4,6 @@ use std::io::{self, Read, Write};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::thread;
-use std::time::Duration;
 
 use corelog::machine::Runtime;
 use rustix::process::{Signal, set_parent_process_death_signal};
@@ -53,10 +52,6 @@ pub(crate) struct ChildArgs {
     #[arg(long)]
     pub(crate) payload_to: usize,
     #[arg(long)]
-    pub(crate) headers: u16,
-    #[arg(long)]
-    pub(crate) entropy_percent: u8,
-    #[arg(long)]
     pub(crate) ack: Ack,
     #[arg(long)]
     pub(crate) runtime: Runtime,
@@ -82,8 +77,6 @@ impl ChildArgs {
         number("messages-to", self.messages_to.into());
         number("payload-from", self.payload_from as u64);
         number("payload-to", self.payload_to as u64);
-        number("headers", self.headers.into());
-        number("entropy-percent", self.entropy_percent.into());
         words.push(format!("--ack={}", self.ack.name()));
         words.push(format!("--runtime={}", self.runtime));
         words.extend(self.journal.then(|| "--journal".to_owned()));
@@ -94,7 +87,7 @@ impl ChildArgs {
     fn batch_sizes(&self) -> Sizes {
         let messages: Range<u32> = self.messages_from..self.messages_to;
         let payload = self.payload_from..self.payload_to;
-        Sizes { messages, payload, headers: self.headers, entropy_percent: self.entropy_percent }
+        Sizes { messages, payload }
     }
 }
 
@@ -142,7 +135,6 @@ pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
         in_flight_max_per_producer: usize::from(args.in_flight),
         schedule: None,
         duration: None,
-        warm_up: Duration::ZERO,
         on_measurement_start: None,
         on_ack: Some(&report_ack),
     };
@@ -225,8 +217,6 @@ mod tests {
             messages_to: 8,
             payload_from: 9,
             payload_to: 10,
-            headers: 11,
-            entropy_percent: 12,
             ack: Ack::Durable,
             runtime: Runtime::Ring,
             journal: true,

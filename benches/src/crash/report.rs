@@ -19,7 +19,7 @@ impl CrashTestResults {
             self.killed_processes,
             if self.end_reason == RunEndReason::Interrupted { " (interrupted)" } else { "" },
             self.acked_batches,
-            settings.ack_description(),
+            settings.ack.name(),
             self.unacked_surviving_batches,
         )?;
         if settings.journal.is_some() {
@@ -42,7 +42,7 @@ impl CrashTestResults {
             "ended": end_reason_name(self.end_reason),
             "killed": self.killed_processes,
             "answered_batches": self.acked_batches,
-            "answered_when": settings.ack_description(),
+            "answered_when": settings.ack.name(),
             "unanswered_batches_found": self.unacked_surviving_batches,
             "missing_batches": 0,
             "journal": settings.journal.is_some(),

@@ -128,8 +128,6 @@ impl WriterProcess<'_> {
             messages_to: sizes.messages.end,
             payload_from: sizes.payload.start,
             payload_to: sizes.payload.end,
-            headers: sizes.headers,
-            entropy_percent: sizes.entropy_percent,
             ack,
             runtime,
             journal: self.settings.journal.is_some(),

@@ -139,19 +139,9 @@ fn topic_config(topic: BenchmarkTopic, requirements: &EngineRequirements) -> Top
     let log: &TopicStorageOptions = &requirements.topic_storage;
     TopicConfig {
         partitions: requirements.main_topic_partitions,
-        enforce_fsync: log.enforce_fsync,
-        preallocate_segments: log.preallocate_segments,
         segment_bytes: log.segment_bytes.unwrap_or(default.segment_bytes),
-        messages_required_to_save: log
-            .messages_required_to_save
-            .unwrap_or(default.messages_required_to_save),
-        size_of_messages_required_to_save: log
-            .size_of_messages_required_to_save
-            .unwrap_or(default.size_of_messages_required_to_save),
-        flush_after: log.flush_after.unwrap_or(default.flush_after),
         max_topic_size: log.max_topic_size,
         message_expiry: log.message_expiry,
-        verify_reads: !log.skips_read_verification,
         ..default
     }
 }

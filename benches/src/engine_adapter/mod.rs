@@ -77,17 +77,11 @@ impl Ack {
 /// The storage options of a topic. A field that is `None` selects the engine's default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct TopicStorageOptions {
-    pub(crate) enforce_fsync: bool,
-    pub(crate) preallocate_segments: bool,
     pub(crate) segment_bytes: Option<u64>,
-    pub(crate) messages_required_to_save: Option<u32>,
-    pub(crate) size_of_messages_required_to_save: Option<u64>,
-    pub(crate) flush_after: Option<Duration>,
     /// The topic size in bytes above which the oldest sealed segments are deleted.
     pub(crate) max_topic_size: Option<u64>,
     /// The age beyond which sealed segments are deleted.
     pub(crate) message_expiry: Option<Duration>,
-    pub(crate) skips_read_verification: bool,
 }
 
 impl TopicStorageOptions {

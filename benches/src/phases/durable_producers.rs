@@ -67,7 +67,6 @@ pub(crate) fn run_concurrent_producers<E: Engine>(
         in_flight_max_per_producer: 1,
         schedule: None,
         duration: Some(time),
-        warm_up: Duration::ZERO,
         on_measurement_start: Some(on_measurement_start),
         on_ack: None,
     };

@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | `plan` | which producer appends what to which partition |
 //! | `produce` | producers, in a closed loop or on a schedule |
-//! | `schedule` | when appends are due: evenly, at random, in bursts |
+//! | `schedule` | when appends are due in an open loop |
 //! | `concurrent_consumers` | consumers that run during appends, tailing the log or catching up |
 //! | `poll` | consumers that read from disk and check every byte |
 //! | `durable_producers` | producers whose small batches are durable before they are acknowledged |

@@ -44,63 +44,39 @@ impl AppendPlan {
         let pairs = (0..count)
             .map(|assignment| ((assignment % u32::from(producers)) as u16, assignment % partitions))
             .collect();
-        AppendPlan::from_producer_partition_pairs(
-            producers,
-            partitions,
-            SendOrder::RoundRobin,
-            pairs,
-            batches,
-            |_| 1.0,
-        )
+        AppendPlan::of_pairs(producers, partitions, SendOrder::RoundRobin, pairs, batches)
     }
 
     /// Like `new`, but every producer appends to every partition, in a random order derived from
     /// `seed`.
     pub(crate) fn shuffled(producers: u16, partitions: u32, batches: u64, seed: u64) -> AppendPlan {
-        AppendPlan::zipf_skewed(producers, partitions, batches, seed, 0.0)
-    }
-
-    /// Like `shuffled`, but with a Zipf distribution, as caused by hot keys: partition `n` gets a
-    /// share proportional to `(n + 1)^-skew`. A skew of 0 is uniform.
-    pub(crate) fn zipf_skewed(
-        producers: u16,
-        partitions: u32,
-        batches: u64,
-        seed: u64,
-        skew: f64,
-    ) -> AppendPlan {
         let all = (0..producers).flat_map(|producer| (0..partitions).map(move |to| (producer, to)));
-        let weight = |partition: u32| (f64::from(partition) + 1.0).powf(-skew);
-        AppendPlan::from_producer_partition_pairs(
+        AppendPlan::of_pairs(
             producers,
             partitions,
             SendOrder::Shuffled(seed),
             all.collect(),
             batches,
-            weight,
         )
     }
 
-    fn from_producer_partition_pairs(
+    fn of_pairs(
         producers: u16,
         partitions: u32,
         order: SendOrder,
         pairs: Vec<(u16, u32)>,
         batches: u64,
-        weight: impl Fn(u32) -> f64,
     ) -> AppendPlan {
-        let all: f64 = pairs.iter().map(|(_, partition)| weight(*partition)).sum();
-        let mut cumulative_weight = 0.0;
+        let count = pairs.len() as f64;
         let mut assigned = 0;
-        let assignment = |(producer, partition): (u16, u32)| {
-            cumulative_weight += weight(partition);
+        let assignment = |((producer, partition), number): ((u16, u32), u32)| {
             // Round the cumulative total, so that the shares add up to `batches` despite rounding.
-            let until = (batches as f64 * (cumulative_weight / all)).round() as u64;
+            let until = (batches as f64 * (f64::from(number) / count)).round() as u64;
             let timed = (until - assigned).clamp(1, u64::from(u32::MAX - 1));
             assigned = until;
             ProducerAssignment { producer, partition, batches: timed as u32 + 1 }
         };
-        let assignments = pairs.into_iter().map(assignment).collect();
+        let assignments = pairs.into_iter().zip(1..).map(assignment).collect();
         AppendPlan { producers, partitions, order, assignments }
     }
 
@@ -386,29 +362,6 @@ mod tests {
         assert_eq!(order(&shuffled), order(&shuffled));
         let first = &order(&shuffled)[..40];
         assert!(first.iter().zip(&first[4..]).any(|(one, next)| one != next), "{first:?}");
-    }
-
-    #[test]
-    fn a_zipf_skewed_plan_favours_low_numbered_partitions_throughout_the_send_order() {
-        let plan = AppendPlan::zipf_skewed(2, 8, 8000, 5, 1.0);
-        assert_eq!(plan.batches_after_warm_up(), 8000);
-        let (_, sent) = simulate_sending_all_batches(&plan, &SentBatchCounts::empty(2, 8));
-        let of = |partition| sent.counts_by_producer(partition).iter().sum::<u32>();
-        // Partition 0 gets 1 / (1 + 1/2 + .. + 1/8) = 36.8 %, and partition 1 gets half of that.
-        assert!((2930..2960).contains(&of(0)) && (1465..1485).contains(&of(1)), "{sent:?}");
-        assert!((1..8).all(|partition| of(partition) < of(partition - 1)), "{sent:?}");
-        let mut cursor = plan.cursor_for_producer(0, &SentBatchCounts::empty(2, 8));
-        let partition_order: Vec<u32> = std::iter::from_fn(|| cursor.next_partition_and_sequence())
-            .map(|batch| batch.0)
-            .collect();
-        for part in partition_order.chunks_exact(1000) {
-            let hot = part.iter().filter(|partition| **partition == 0).count();
-            assert!((300..450).contains(&hot), "{hot} of {}", part.len());
-        }
-        // A share that rounds to zero still gets one batch, so every partition is written.
-        let steep = AppendPlan::zipf_skewed(1, 100, 100, 5, 4.0);
-        let (_, sent) = simulate_sending_all_batches(&steep, &SentBatchCounts::empty(1, 100));
-        assert!((0..100).all(|partition| sent.counts_by_producer(partition)[0] >= 2));
     }
 
     #[test]

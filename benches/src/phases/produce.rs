@@ -6,6 +6,7 @@
 //! stall therefore counts for every append that it delayed, which avoids coordinated omission.
 
 use std::collections::HashMap;
+use std::iter::from_fn;
 use std::num::NonZeroU64;
 use std::pin::Pin;
 use std::sync::{Barrier, Mutex, MutexGuard, OnceLock};
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 use rustix::thread::set_current_timer_slack;
 
 use super::phase_stats::{PhaseStats, TimedOperation};
-use super::schedule::{AppendStartTimes, ArrivalDistribution, Schedule};
+use super::schedule::Schedule;
 use super::{INTERRUPT_CHECK_INTERVAL, REPLY_TIMEOUT_AFTER_INTERRUPT, RoundContext};
 use crate::content::{BatchId, Outbox};
 use crate::engine_adapter::{BenchmarkTopic, Engine, EngineError};
@@ -34,10 +35,8 @@ pub(crate) struct ProducerWorkload<'a> {
     pub(crate) in_flight_max_per_producer: usize,
     /// The open-loop schedule of the appends, or `None` in a closed loop.
     pub(crate) schedule: Option<Schedule>,
-    /// How long to send, including the warm-up. If `None`, sending stops at the end of the plan.
+    /// How long to send. If `None`, sending stops at the end of the plan.
     pub(crate) duration: Option<Duration>,
-    /// Appends that complete within this time of the start are not counted.
-    pub(crate) warm_up: Duration,
     /// Called once when measurement starts, so that the caller can start its own counters.
     pub(crate) on_measurement_start: Option<&'a (dyn Fn() + Sync)>,
     /// Called for every acknowledged batch.
@@ -71,20 +70,19 @@ impl SendTimes {
 pub(crate) struct StartBarrier {
     warm_up_barrier: Barrier,
     start: OnceLock<Instant>,
-    warm_up: Duration,
 }
 
 impl StartBarrier {
     /// Creates a barrier for the producers of `load`.
     pub(crate) fn new(load: &ProducerWorkload<'_>) -> StartBarrier {
         let warm_up_barrier = Barrier::new(usize::from(load.plan.producers));
-        StartBarrier { warm_up_barrier, start: OnceLock::new(), warm_up: load.warm_up }
+        StartBarrier { warm_up_barrier, start: OnceLock::new() }
     }
 
     /// Returns the time at which measurement starts, or `None` while the producers are sending
     /// their warm-up batches.
     pub(super) fn measurement_start(&self) -> Option<Instant> {
-        self.start.get().map(|start| *start + self.warm_up)
+        self.start.get().copied()
     }
 
     fn wait_for_start(&self, load: &ProducerWorkload<'_>) -> Instant {
@@ -92,7 +90,7 @@ impl StartBarrier {
         self.warm_up_barrier.wait();
         *self.start.get_or_init(|| {
             // The other producers block until this initialiser returns.
-            if let Some(begin) = load.on_measurement_start.filter(|_| self.warm_up.is_zero()) {
+            if let Some(begin) = load.on_measurement_start {
                 begin();
             }
             Instant::now()
@@ -126,7 +124,6 @@ pub(crate) fn run_producers<E: Engine>(
                         send_times,
                         sent: before.clone(),
                         appends_in_flight: outstanding,
-                        measurement_start_callback_due_at: None,
                     };
                     producer.run(before, start_barrier)
                 })
@@ -141,9 +138,9 @@ pub(crate) fn run_producers<E: Engine>(
         all.merge(&stats);
         sent.add_batches_sent_since_base(&before, &its_sent);
     }
-    // An evenly spaced schedule sends its first append at time zero, so n appends span only n - 1
+    // A schedule sends its first append at time zero, so n appends span only n - 1
     // intervals. Wait for one more interval to pass, so that the rate is not overstated.
-    if let Some(Schedule { appends_per_s, arrivals: ArrivalDistribution::Even, .. }) = load.schedule
+    if let Some(Schedule { appends_per_s, .. }) = load.schedule
         && all.service_time.count() > 0
     {
         let end =
@@ -172,9 +169,6 @@ struct Producer<'a, E> {
     send_times: Option<&'a SendTimes>,
     sent: SentBatchCounts,
     appends_in_flight: Outstanding<PendingAppend<'a>>,
-    /// When this producer must call `on_measurement_start`. Set only for producer 0, and only if
-    /// `load.warm_up` is not zero; otherwise `StartBarrier` makes the call.
-    measurement_start_callback_due_at: Option<Instant>,
 }
 
 impl<'a, E: Engine> Producer<'a, E> {
@@ -196,10 +190,7 @@ impl<'a, E: Engine> Producer<'a, E> {
         let warmed = self.warm_up(&mut outbox, &mut cursor);
         let start = start_barrier.wait_for_start(&self.load);
         warmed?;
-        self.measurement_start_callback_due_at = (self.producer_id == 0
-            && !start_barrier.warm_up.is_zero())
-        .then_some(start + self.load.warm_up);
-        let mut stats = PhaseStats::new(start + self.load.warm_up);
+        let mut stats = PhaseStats::new(start);
         self.send_all(&mut outbox, &mut cursor, start, &mut stats)?;
         self.wait_for_outstanding_acks(&mut stats)?;
         Ok((stats, self.sent))
@@ -230,16 +221,11 @@ impl<'a, E: Engine> Producer<'a, E> {
     ) -> Result<(), RunError> {
         let end = self.load.duration.map(|time| start + time);
         let producers = self.load.plan.producers;
-        let mut starts = self
-            .load
-            .schedule
-            .map(|schedule| schedule.start_times(start, self.producer_id, producers));
-        let grace_period = self
-            .load
-            .schedule
-            .map_or(Duration::ZERO, |schedule| schedule.overdue_append_grace_period);
-        while let Some(batch) = cursor.next_partition_and_sequence() {
-            let scheduled_at = starts.as_mut().map(AppendStartTimes::next);
+        let schedule = self.load.schedule;
+        let grace_period = schedule.map_or(Duration::ZERO, |it| it.overdue_append_grace_period);
+        for (number, batch) in (0..).zip(from_fn(|| cursor.next_partition_and_sequence())) {
+            let scheduled_at =
+                schedule.map(|it| start + it.due_after(number, self.producer_id, producers));
             let due_at = scheduled_at.unwrap_or_else(Instant::now);
             let over = end.filter(|end| due_at >= *end || Instant::now() >= *end + grace_period);
             let until = over.unwrap_or(due_at);
@@ -318,17 +304,11 @@ impl<'a, E: Engine> Producer<'a, E> {
         stats: &mut PhaseStats,
     ) -> Result<(), RunError> {
         while !self.context.interrupt.is_raised() {
-            self.notify_measurement_start_if_due();
-            let now = Instant::now();
-            let left = deadline.saturating_duration_since(now);
+            let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 break;
             }
-            let begins = self
-                .measurement_start_callback_due_at
-                .map(|begins| begins.saturating_duration_since(now));
-            let left =
-                left.min(INTERRUPT_CHECK_INTERVAL).min(begins.unwrap_or(INTERRUPT_CHECK_INTERVAL));
+            let left = left.min(INTERRUPT_CHECK_INTERVAL);
             match self.appends_in_flight.wait_until(Instant::now() + left) {
                 Some((completion, _)) => self.record_ack(completion, stats)?,
                 None if self.appends_in_flight.in_flight() == 0 => thread::sleep(left),
@@ -336,19 +316,6 @@ impl<'a, E: Engine> Producer<'a, E> {
             }
         }
         Ok(())
-    }
-
-    /// Calls `on_measurement_start` if this producer is responsible for it and the warm-up has
-    /// ended.
-    fn notify_measurement_start_if_due(&mut self) {
-        if self
-            .measurement_start_callback_due_at
-            .take_if(|begins| *begins <= Instant::now())
-            .is_some()
-            && let Some(begin) = self.load.on_measurement_start
-        {
-            begin();
-        }
     }
 
     /// Waits for all outstanding acknowledgements. After an interrupt, gives up after

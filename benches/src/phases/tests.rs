@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::RoundContext;
 use super::phase_stats::PhaseStats;
 use super::produce::{self, ProducerWorkload, StartBarrier};
-use super::schedule::{ArrivalDistribution, Schedule};
+use super::schedule::Schedule;
 use crate::content::Content;
 use crate::engine_adapter::{BenchmarkTopic, Engine, EngineError, PolledRecords};
 use crate::interrupt::Interrupt;
@@ -104,7 +104,6 @@ fn closed_loop_load(plan: &AppendPlan) -> ProducerWorkload<'_> {
         in_flight_max_per_producer: 1,
         schedule: None,
         duration: None,
-        warm_up: Duration::ZERO,
         on_measurement_start: None,
         on_ack: None,
     }
@@ -113,13 +112,7 @@ fn closed_loop_load(plan: &AppendPlan) -> ProducerWorkload<'_> {
 /// Returns a schedule with one append every `ms` milliseconds.
 fn schedule_with_interval_ms(ms: u32) -> Schedule {
     let grace_period = Duration::from_secs(60);
-    Schedule {
-        appends_per_s: 1000.0 / f64::from(ms),
-        arrivals: ArrivalDistribution::Even,
-        appends_per_burst: 1,
-        seed: 1,
-        overdue_append_grace_period: grace_period,
-    }
+    Schedule { appends_per_s: 1000.0 / f64::from(ms), overdue_append_grace_period: grace_period }
 }
 
 /// Sends 1000 appends, of which number 300 stalls.
@@ -168,37 +161,22 @@ fn a_timed_phase_stops_sending_and_collects_all_acknowledgements() {
 }
 
 #[test]
-fn acknowledgements_during_the_warm_up_are_not_counted() {
-    let plan = AppendPlan::new(2, 3, 10);
-    let load = ProducerWorkload { warm_up: Duration::from_secs(3_600), ..closed_loop_load(&plan) };
-    let (stats, sent) = run_producers(&StallingEngine::default(), &plan, load).unwrap();
-    assert!(stats.messages == 0 && sent.total() > 3, "{} of {}", stats.messages, sent.total());
-}
-
-#[test]
 fn the_measurement_start_callback_is_called_once_after_the_warm_up() {
     let plan = AppendPlan::new(2, 3, 1).without_batch_limit();
-    for warm_up in [Duration::ZERO, Duration::from_millis(40)] {
-        let engine = StallingEngine::default();
-        let begun = Mutex::new(Vec::new());
-        let begin = || begun.lock().unwrap().push(Instant::now());
-        let duration = Some(Duration::from_millis(80));
-        let load = ProducerWorkload {
-            duration,
-            warm_up,
-            on_measurement_start: Some(&begin),
-            ..closed_loop_load(&plan)
-        };
-        let (stats, _) = run_producers(&engine, &plan, load).unwrap();
-        let [begun] = begun.into_inner().unwrap()[..] else {
-            panic!("the callback was not called exactly once")
-        };
-        if warm_up.is_zero() {
-            assert!(begun <= stats.start(), "measurement starts after the callback");
-        } else {
-            assert!(begun >= stats.start(), "{:?} too early", stats.start() - begun);
-        }
-    }
+    let engine = StallingEngine::default();
+    let begun = Mutex::new(Vec::new());
+    let begin = || begun.lock().unwrap().push(Instant::now());
+    let duration = Some(Duration::from_millis(80));
+    let load = ProducerWorkload {
+        duration,
+        on_measurement_start: Some(&begin),
+        ..closed_loop_load(&plan)
+    };
+    let (stats, _) = run_producers(&engine, &plan, load).unwrap();
+    let [begun] = begun.into_inner().unwrap()[..] else {
+        panic!("the callback was not called exactly once")
+    };
+    assert!(begun <= stats.start(), "measurement starts after the callback");
 }
 
 #[test]

@@ -212,7 +212,7 @@ fn each_row_and_its_limit_use_the_fastest_baseline() {
             raw_io_mb_per_s: 8000.0,
             raw_io_syncs: 9,
             raw_io_bytes: round.bytes,
-            engine_syncs: Some(9),
+            engine_syncs: 9,
             engine_bytes: round.bytes,
             capped: false,
         });
@@ -659,7 +659,7 @@ fn reports_state_how_often_the_engine_and_the_baseline_synced() {
                 raw_io_mb_per_s: 500.0,
                 raw_io_syncs: syncs,
                 raw_io_bytes: 1_000_000_000,
-                engine_syncs: Some(2 * syncs),
+                engine_syncs: 2 * syncs,
                 engine_bytes: 2_000_000_000,
                 capped: false,
             });

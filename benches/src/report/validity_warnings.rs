@@ -56,9 +56,7 @@ impl Report<'_> {
                 .iter()
                 .filter_map(|phase| unsteady_throughput_warning(phase, length_setting)),
         );
-        let burst = f64::from(self.settings.appends_per_burst);
-        let behind = |phase| behind_schedule_warning(phase, burst);
-        warnings.extend(self.results.phases.iter().filter_map(behind));
+        warnings.extend(self.results.phases.iter().filter_map(behind_schedule_warning));
         warnings.extend(self.missing_device_flush_warning());
         warnings.extend(
             self.results
@@ -170,14 +168,11 @@ fn unsteady_throughput_warning(phase: &Phase, length_setting: &str) -> Option<St
     let before_last = slots.partition_point(|(begin, ..)| *begin < 2 * third);
     let first = rate(&slots[..in_first]);
     let last = rate(&slots[before_last..]);
-    let warm_up = match phase.name {
-        "poll" | "verify" => "",
-        _ => ", or exclude the start with --warm-up",
-    };
+
     ((first - last).abs() > THROUGHPUT_DRIFT_MAX * first.max(last)).then(|| {
         format!(
             "{} was not steady: {first:.0} MB/s in the first third of its longest round, \
-             {last:.0} in the last. Raise {length_setting}{warm_up}.",
+             {last:.0} in the last. Raise {length_setting}.",
             phase.name,
         )
     })
@@ -185,7 +180,7 @@ fn unsteady_throughput_warning(phase: &Phase, length_setting: &str) -> Option<St
 
 /// Warns if an open loop fell behind its schedule, because latencies then grow with the length of
 /// the run.
-fn behind_schedule_warning(phase: &Phase, burst: f64) -> Option<String> {
+fn behind_schedule_warning(phase: &Phase) -> Option<String> {
     let Pacing::OpenLoop { operations_per_s } = phase.pacing else { return None };
     let elapsed = phase.elapsed().as_secs_f64();
     if elapsed == 0.0 {
@@ -193,10 +188,8 @@ fn behind_schedule_warning(phase: &Phase, burst: f64) -> Option<String> {
     }
     let due = operations_per_s * elapsed;
     let count = phase.service_time().count() as f64;
-    // Allow the count to fall short by three standard deviations. For Poisson arrivals, the
-    // variance of the count equals its expected value, `due`, and bursts multiply the variance by
-    // the burst size.
-    let is_behind = count < MIN_FRACTION_OF_SCHEDULED_RATE * due - 3.0 * (due * burst).sqrt();
+    // The second term keeps a few missing operations in a short phase from causing a warning.
+    let is_behind = count < MIN_FRACTION_OF_SCHEDULED_RATE * due - 3.0 * due.sqrt();
     let acked_per_s = count / elapsed;
     is_behind.then(|| {
         format!(

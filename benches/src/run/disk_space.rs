@@ -23,11 +23,7 @@ impl Settings {
             RoundStep::DurableSeparatePartitions => u64::from(self.durable_phase_producers) * MIB,
             _ => 0,
         });
-        let segment =
-            self.log.segment_bytes.unwrap_or(corelog::TopicConfig::default().segment_bytes);
-        let preallocates = self.log.preallocate_segments && self.has_step(RoundStep::Append);
         synced_baselines.sum::<u64>()
-            + if preallocates { u64::from(self.partitions) * segment } else { 0 }
             + self.total_partitions() * INITIAL_PARTITION_BYTES
             + self.journal_disk_bytes() * kept_rounds
     }

@@ -32,6 +32,9 @@ pub(crate) struct KeptRoundRecord {
     pub(crate) sent: SentBatchCounts,
 }
 
+/// The number of partitions that are read concurrently.
+const READER_THREADS: u32 = 2;
+
 /// The version of the record's file format.
 const RECORD_VERSION: u64 = 1;
 
@@ -64,11 +67,10 @@ impl KeptRoundRecord {
         Ok(all)
     }
 
-    /// Reads the round's files with `readers` threads, and checks every byte.
+    /// Reads the round's files, and checks every byte.
     pub(crate) fn verify_kept_files(
         &self,
         work_dir: &WorkDir,
-        readers: u32,
         interrupt: &Interrupt,
         live: &LiveCounters,
     ) -> Result<PhaseStats, RunError> {
@@ -83,7 +85,7 @@ impl KeptRoundRecord {
         let topic = TopicToVerify {
             dir: &topic_dir(&work_dir.round_dir(self.round), 0, 0),
             partitions: self.sent.partition_count(),
-            reader_threads: readers,
+            reader_threads: READER_THREADS,
             sent: Some(&self.sent),
             producers: self.sent.producer_count(),
             has_retention: self.has_retention,
@@ -100,8 +102,8 @@ impl KeptRoundRecord {
             "seed": self.seed,
             "batch_messages": [self.batch_sizes.messages.start, self.batch_sizes.messages.end],
             "message_bytes": [self.batch_sizes.payload.start, self.batch_sizes.payload.end],
-            "user_headers": self.batch_sizes.headers,
-            "entropy_percent": self.batch_sizes.entropy_percent,
+            "user_headers": 0,
+            "entropy_percent": 100,
             "has_retention": self.has_retention,
             "batches": sent,
         })
@@ -126,15 +128,13 @@ impl KeptRoundRecord {
         if messages.start == 0 || messages.is_empty() || payload.is_empty() {
             return None;
         }
-        let headers = u16::try_from(u32_at("/user_headers")?).ok()?;
-        let entropy_percent = u8::try_from(u32_at("/entropy_percent")?).ok()?;
-        if entropy_percent > 100 {
+        if number("/user_headers")? != 0 || number("/entropy_percent")? != 100 {
             return None;
         }
         Some(KeptRoundRecord {
             round: u32_at("/round")?,
             seed: number("/seed")?,
-            batch_sizes: Sizes { messages, payload, headers, entropy_percent },
+            batch_sizes: Sizes { messages, payload },
             has_retention: json.get("has_retention")?.as_bool()?,
             sent: SentBatchCounts::from_rows(rows)?,
         })
@@ -223,7 +223,7 @@ mod tests {
     fn a_record_round_trips_through_json_and_invalid_ones_are_rejected() {
         let mut sent = SentBatchCounts::empty(2, 3);
         sent.raise_count_to(1, 2, 77);
-        let sizes = Sizes { messages: 1..9, payload: 0..100, headers: 4, entropy_percent: 30 };
+        let sizes = Sizes { messages: 1..9, payload: 0..100 };
         let record = KeptRoundRecord {
             round: 3,
             seed: u64::MAX,

@@ -121,10 +121,9 @@ pub(crate) fn run<O: EngineOpener>(
     let durable_content = Content::new(settings.seed, 1, DURABLE_PHASE_PAYLOAD_BYTES)?;
     let batches_per_s = settings.rate.map(|rate| rate.batches_per_s(&content));
     if let Some((per_s, duration)) = batches_per_s.zip(settings.duration) {
-        let interval_s = f64::from(settings.appends_per_burst) / per_s;
+        let interval_s = per_s.recip();
         if interval_s > duration.as_secs_f64() {
-            let lower = if settings.appends_per_burst > 1 { "--burst" } else { "--batch-messages" };
-            return Err(RunError::RateTooLow { interval_s, flags_to_lower: lower });
+            return Err(RunError::RateTooLow { interval_s });
         }
     }
     let RoundSize { plan, baseline_bytes, has_space_for_matched_baseline: has_space_for_matched } =
@@ -242,10 +241,10 @@ fn choose_round_size(
     let batch_bytes = content.batch_len_mean();
     let kept_rounds = if work_dir.keeps() { u64::from(settings.rounds) } else { 1 };
     let fixed = settings.fixed_overhead_bytes(kept_rounds);
-    let Settings { producers, partitions, seed, partition_zipf_exponent: skew, .. } = *settings;
+    let Settings { producers, partitions, seed, .. } = *settings;
     let plan = |batches| match settings.shuffle_partitions {
         false => AppendPlan::new(producers, partitions, batches),
-        true => AppendPlan::zipf_skewed(producers, partitions, batches, seed, skew),
+        true => AppendPlan::shuffled(producers, partitions, batches, seed),
     };
     if !settings.has_step(RoundStep::Append) {
         work_dir.need_space(fixed, None)?;
@@ -293,9 +292,8 @@ fn choose_round_size(
     let baseline_bytes = plan.batches_after_warm_up() * batch_bytes;
     // The engine's data of all kept rounds, plus the baseline's files of one round.
     let data = bytes.saturating_mul(kept_rounds).saturating_add(baseline_bytes);
-    let lower =
-        if settings.log.preallocate_segments { "--segment-size, --total" } else { "--total" };
-    work_dir.need_space(data.saturating_mul(backlog_factor).saturating_add(fixed), Some(lower))?;
+    work_dir
+        .need_space(data.saturating_mul(backlog_factor).saturating_add(fixed), Some("--total"))?;
     let has_space_for_matched = free.saturating_sub(data.saturating_mul(log_copies))
         >= settings
             .headroom_bytes_for(bytes.saturating_mul(log_copies))

@@ -10,7 +10,6 @@ use super::DURABLE_PHASE_PAYLOAD_BYTES;
 use super::preset::{Preset, RoundStep};
 use crate::content::{Content, Sizes};
 use crate::engine_adapter::{Ack, EngineRequirements, JournalOptions, TopicStorageOptions};
-use crate::phases::schedule::ArrivalDistribution;
 use crate::raw_io::Shape;
 use crate::results::{Pacing, Phase, PhaseMetric};
 use crate::size;
@@ -39,9 +38,6 @@ pub(crate) struct Settings {
     pub(crate) catch_up_consumers: u32,
     /// Whether every producer appends to every partition, in random order.
     pub(crate) shuffle_partitions: bool,
-    /// The Zipf exponent of the load across partitions; 0 is uniform. See
-    /// `AppendPlan::zipf_skewed`.
-    pub(crate) partition_zipf_exponent: f64,
     pub(crate) batch_sizes: Sizes,
     pub(crate) ack: Ack,
     pub(crate) log: TopicStorageOptions,
@@ -49,16 +45,10 @@ pub(crate) struct Settings {
     pub(crate) journal: Option<JournalOptions>,
     /// The target rate of an open loop. None for a closed loop, which runs as fast as possible.
     pub(crate) rate: Option<Rate>,
-    /// The distribution of arrival times. Used only if `rate` is set.
-    pub(crate) arrivals: ArrivalDistribution,
-    /// The number of appends that a producer is scheduled to send at the same instant.
-    pub(crate) appends_per_burst: u32,
     /// The bytes to append over all rounds. Does not limit the run if `duration` is set.
     pub(crate) total_bytes: u64,
-    /// How long each round appends after the warm-up.
+    /// How long each round appends.
     pub(crate) duration: Option<Duration>,
-    /// Appends that are acknowledged within this time from the start of the phase are not measured.
-    pub(crate) warm_up: Duration,
     pub(crate) rounds: u32,
     /// How many of the `rounds` only fill the time limit. The run is complete without them.
     pub(crate) optional_rounds: u32,
@@ -95,6 +85,41 @@ impl Rate {
 }
 
 impl Settings {
+    /// Returns the settings of a preset on one shard, before any flag is applied.
+    pub(crate) fn of_preset(preset: Preset) -> Settings {
+        let workload = preset.workload();
+        let payload = workload.message_bytes.start as usize..workload.message_bytes.end as usize;
+        Settings {
+            preset,
+            runtime: Runtime::default(),
+            steps: workload.steps.to_vec(),
+            shards: 1,
+            partitions: workload.partitions,
+            producers: workload.producers,
+            in_flight_per_producer: workload.in_flight_per_producer,
+            poll_phase_consumers: workload.producers.into(),
+            tail_consumers: workload.tail_consumers,
+            catch_up_consumers: workload.catch_up_consumers,
+            shuffle_partitions: workload.shuffle_partitions,
+            batch_sizes: Sizes { messages: workload.batch_messages, payload },
+            ack: Ack::Durable,
+            log: TopicStorageOptions::default(),
+            journal: None,
+            rate: None,
+            total_bytes: workload.total_bytes,
+            duration: None,
+            rounds: 3,
+            optional_rounds: 0,
+            time_limit: None,
+            poll_bytes_max: 2 << 20,
+            durable_append_samples: 300,
+            durable_phase_producers: 64,
+            durable_phase_time: None,
+            baseline_shape: Shape { block: 1 << 20, depth: 4, rings: 1 },
+            seed: 1,
+        }
+    }
+
     /// Whether a round has this step.
     pub(crate) fn has_step(&self, step: RoundStep) -> bool {
         self.steps.contains(&step)
@@ -155,11 +180,6 @@ impl Settings {
             Some(None) => ", journal".to_owned(),
             Some(Some(bytes)) => format!(", journal of {}", size::format_block_size(bytes as u64)),
         }
-    }
-
-    /// Describes when appends to the main topic are acknowledged.
-    pub(crate) fn ack_description(&self) -> &'static str {
-        if self.log.enforce_fsync { "durable (enforce_fsync)" } else { self.ack.name() }
     }
 
     /// Returns the engine configuration and capacity that the run needs, with `in_flight`
@@ -253,14 +273,13 @@ impl Settings {
             0 => ("sequential write", "sequential read"),
             _ => ("sequential write beside a read", "sequential read beside a write"),
         };
-        let operation = match (self.ack, self.log.enforce_fsync) {
-            (Ack::Appended, false) => "batch, acknowledged when appended",
-            (Ack::Written, false) => "batch, acknowledged when written",
-            (Ack::Durable, false) => "batch, acknowledged when durable",
-            (_, true) => "batch, acknowledged when durable (enforce_fsync)",
+        let operation = match self.ack {
+            Ack::Appended => "batch, acknowledged when appended",
+            Ack::Written => "batch, acknowledged when written",
+            Ack::Durable => "batch, acknowledged when durable",
         };
         let append = Phase {
-            ack_level: self.ack_description(),
+            ack_level: self.ack.name(),
             pacing,
             ..empty_phase("append", operation, PhaseMetric::MbPerS, write)
         };
@@ -293,47 +312,29 @@ impl Settings {
                 DURABLE_PHASE_PAYLOAD_BYTES,
             );
         }
-        let Sizes { messages, payload, headers, entropy_percent } = &self.batch_sizes;
+        let Sizes { messages, payload } = &self.batch_sizes;
         let format_range = |start: u64, end: u64| match end - start {
             1 => start.to_string(),
             _ => format!("{start}..{end}"),
         };
-        let schedule = match (self.arrivals, self.appends_per_burst) {
-            (ArrivalDistribution::Even, 1) => "open loop".to_owned(),
-            (arrivals, 1) => format!("open loop, {} arrivals", arrivals.name()),
-            (arrivals, burst) => format!("open loop, {} arrivals of {burst}", arrivals.name()),
-        };
+
         let pacing = match self.rate {
             None => {
                 format!("with {} appends in flight each (closed loop)", self.in_flight_per_producer)
             }
             Some(Rate::BytesPerSecond(bytes)) => {
-                format!("at {}/s ({schedule})", HumanBytes(bytes))
+                format!("at {}/s (open loop)", HumanBytes(bytes))
             }
             Some(Rate::MessagesPerSecond(messages)) => {
-                format!("at {messages} messages/s ({schedule})")
+                format!("at {messages} messages/s (open loop)")
             }
         };
         let preset = match self.preset {
             Preset::Standard => String::new(),
             preset => format!("{}: ", preset.name()),
         };
-        let headers = match headers {
-            0 => String::new(),
-            headers => format!(" with {headers} headers"),
-        };
-        let entropy = match entropy_percent {
-            100 => String::new(),
-            percent => format!(", {percent} % random"),
-        };
-        let skew = if self.partition_zipf_exponent == 0.0 {
-            String::new()
-        } else {
-            format!(" (skew {})", self.partition_zipf_exponent)
-        };
         format!(
-            "{preset}shards {}, partitions {}{skew}, producers {} {pacing}, batches of {} x {} \
-             B{headers}{entropy} ({})",
+            "{preset}shards {}, partitions {}, producers {} {pacing}, batches of {} x {} B ({})",
             self.shards,
             self.partitions,
             self.producers,
@@ -345,7 +346,7 @@ impl Settings {
 
     /// Returns the settings as JSON. `batch_bytes` is the mean size of a batch.
     pub(crate) fn to_json(&self, batch_bytes: u64) -> Value {
-        let Sizes { messages, payload, headers, entropy_percent } = &self.batch_sizes;
+        let Sizes { messages, payload } = &self.batch_sizes;
         let log = &self.log;
         let mut json = json!({
             "preset": self.preset.name(),
@@ -358,7 +359,6 @@ impl Settings {
             "tail_consumers": self.tail_consumers,
             "catch_up_consumers": self.catch_up_consumers,
             "shuffle": self.shuffle_partitions,
-            "skew": self.partition_zipf_exponent,
             "loop": if self.rate.is_some() { "open" } else { "closed" },
             "rate_bytes_per_s": match self.rate {
                 Some(Rate::BytesPerSecond(bytes)) => Some(bytes),
@@ -368,31 +368,19 @@ impl Settings {
                 Some(Rate::MessagesPerSecond(messages)) => Some(messages),
                 _ => None,
             },
-            "arrivals": self.rate.map(|_| self.arrivals.name()),
-            "burst": self.rate.map(|_| self.appends_per_burst),
             "batch_messages": if messages.len() == 1 { json!(messages.start) } else {
                 json!([messages.start, messages.end])
             },
             "message_bytes": if payload.len() == 1 { json!(payload.start) } else {
                 json!([payload.start, payload.end])
             },
-            "user_headers": headers,
-            "entropy_percent": entropy_percent,
             "batch_bytes": batch_bytes,
             "ack": self.ack.name(),
-            "enforce_fsync": log.enforce_fsync,
             "segment_bytes": log.segment_bytes,
-            "messages_required_to_save": log.messages_required_to_save,
-            "size_of_messages_required_to_save": log.size_of_messages_required_to_save,
-            "flush_after_us": log.flush_after.map(|after| after.as_micros() as u64),
-            "preallocate_segments": log.preallocate_segments,
             "max_topic_size": log.max_topic_size,
             "message_expiry_us": log.message_expiry.map(|expiry| expiry.as_micros() as u64),
-            "verify_reads": !log.skips_read_verification,
-            "poll_bytes": self.poll_bytes_max,
             "total_bytes": self.total_bytes,
             "duration_s": self.duration.map(|time| time.as_secs_f64()),
-            "warm_up_s": self.warm_up.as_secs_f64(),
             "rounds": self.rounds,
             "durable_samples": self.durable_append_samples,
             "durable_producers": self.durable_phase_producers,
@@ -408,37 +396,9 @@ impl Settings {
     #[cfg(test)]
     pub(crate) fn for_tests() -> Settings {
         Settings {
-            preset: Preset::Standard,
-            runtime: Runtime::default(),
-            steps: Preset::Standard.workload().steps.to_vec(),
-            shards: 1,
-            partitions: 4,
-            producers: 4,
-            in_flight_per_producer: 4,
-            poll_phase_consumers: 4,
-            tail_consumers: 0,
-            catch_up_consumers: 0,
-            shuffle_partitions: false,
-            partition_zipf_exponent: 0.0,
-            batch_sizes: Sizes::fixed(1000, 1000),
             ack: Ack::Written,
-            log: TopicStorageOptions::default(),
-            journal: None,
-            rate: None,
-            arrivals: ArrivalDistribution::default(),
-            appends_per_burst: 1,
             total_bytes: 3_000_000_000,
-            duration: None,
-            warm_up: Duration::ZERO,
-            rounds: 3,
-            optional_rounds: 0,
-            time_limit: None,
-            poll_bytes_max: 2 << 20,
-            durable_append_samples: 300,
-            durable_phase_producers: 64,
-            durable_phase_time: None,
-            baseline_shape: Shape { block: 1 << 20, depth: 4, rings: 1 },
-            seed: 1,
+            ..Settings::of_preset(Preset::Standard)
         }
     }
 }

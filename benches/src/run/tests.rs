@@ -272,7 +272,7 @@ fn the_baseline_syncs_as_often_as_the_engine_did() {
         Settings { batch_sizes: Sizes::fixed(10, 1000), total_bytes: 100_000, ..small_settings() };
     let results = run_with_fault("run-equal-syncs", &large, Fault::None).unwrap();
     let equal = results.phase("append").unwrap().same_sync_rate_baseline().unwrap();
-    assert_eq!((equal.engine_syncs, equal.raw_io_syncs), (Some(10), 10));
+    assert_eq!((equal.engine_syncs, equal.raw_io_syncs), (10, 10));
 }
 
 #[test]
@@ -386,7 +386,7 @@ fn tail_and_catch_up_consumers_are_measured_and_detect_damage() {
 fn a_run_with_random_sizes_and_shuffled_partitions_passes_verification() {
     let randomised = Settings {
         shuffle_partitions: true,
-        batch_sizes: Sizes { messages: 1..9, payload: 0..90, headers: 2, entropy_percent: 50 },
+        batch_sizes: Sizes { messages: 1..9, payload: 0..90 },
         ..small_settings()
     };
     let results = run_with_fault("run-drawn", &randomised, Fault::None).unwrap();

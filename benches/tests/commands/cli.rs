@@ -13,8 +13,7 @@ use serde_json::Value;
 fn the_ceiling_command_writes_its_results_and_cleans_up() {
     let dir = empty_test_dir("ceiling");
     let flags = "ceiling --total 1MiB --blocks 4KiB,256KiB --depths 1,3 --rounds 2 \
-                 --synced-samples 5 --synced-time 10ms --synced-blocks 4KiB,8KiB \
-                 --synced-depths 1,2 --json out.json";
+                 --synced-samples 5 --synced-time 10ms  --json out.json";
     let output = bench_command(&dir).args(flags.split_whitespace()).output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", describe_output(&output));
     let printed = String::from_utf8(output.stdout).unwrap();
@@ -30,9 +29,9 @@ fn the_ceiling_command_writes_its_results_and_cleans_up() {
         assert!(cell["read_mb_per_s"].as_f64().unwrap() > 0.0, "{cell}");
         assert_eq!(cell["rounds"]["read_mb_per_s"].as_array().unwrap().len(), 2);
     }
-    // Two block sizes and two queue depths for each sync method.
+    // Two block sizes and three queue depths for each sync method.
     let synced = json["synced_sweep"].as_array().unwrap();
-    assert_eq!(synced.len(), 4 * crate::support::sync_method_count(&dir));
+    assert_eq!(synced.len(), 6 * crate::support::sync_method_count(&dir));
     for cell in synced {
         assert!(cell["writes_per_s"].as_f64().unwrap() > 0.0, "{cell}");
         assert!(cell["latency_us"]["p50"].as_f64().unwrap() > 0.0, "{cell}");
@@ -115,7 +114,6 @@ fn invalid_usage_fails_with_a_message_and_creates_no_files() {
         "run --total 0",
         "run --shards none",
         "ceiling --blocks 5000",
-        "ceiling --synced-blocks 1",
         "run nonsense",
         "run --rate 5M",
         "verify",

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::support::{assert_matches_schema, empty_test_dir, read_json, run_bench, unwrap_lines};
+use crate::support::{empty_test_dir, read_json, run_bench};
 
 #[test]
 fn compare_lists_final_sync_rates_first_and_the_fail_if_flag_needs_their_full_key() {
@@ -39,24 +39,6 @@ fn compare_lists_final_sync_rates_first_and_the_fail_if_flag_needs_their_full_ke
     assert!(!text.contains("environments differ"), "{text}");
     run_bench(&dir, "compare old b --fail-if append.with_sync.mb_per_s<-5%", 1);
     run_bench(&dir, "compare a b --fail-if value:append.summary.equal_syncs.share<0.8", 1);
-}
-
-#[test]
-fn with_enforce_fsync_the_baseline_syncs_every_write() {
-    let dir = empty_test_dir("synced-enforced");
-    let flags = "run --total 120K --rounds 6 --shards 1 --partitions 1 --batch-messages 4 \
-                 --ceiling-block 8KiB --enforce-fsync --durable-samples 0 --json a --html page -v";
-    let text = unwrap_lines(&run_bench(&dir, flags, 0));
-    for shown in [text, fs::read_to_string(dir.join("page")).unwrap()] {
-        for words in ["of raw that syncs once per --ceiling-block", "engine on every write"] {
-            assert!(shown.contains(words), "{shown}");
-        }
-    }
-    let run = read_json(&dir.join("a"));
-    assert_matches_schema("run", &run);
-    let count = |key: &str| run["append"]["equal_syncs"][key].as_u64().unwrap();
-    assert_eq!(count("ceiling_syncs") * 8192, count("ceiling_bytes"));
-    assert!(run["append"]["summary"]["equal_syncs"]["interval_95"].is_array());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tests of the short help and its examples, the completion scripts and the manual pages.
 
-use corelog_testkit::command_line::{self, Help};
+use corelog_testkit::command_line;
 
 use crate::support::{bench_command, empty_test_dir, run_bench};
 
@@ -53,13 +53,4 @@ fn bash_completes_every_command() {
 #[test]
 fn the_manual_describes_every_option() {
     command_line::assert_manual_describes_every_option(PROGRAM);
-}
-
-#[test]
-fn the_help_of_crash_omits_the_topic_options_that_only_run_uses() {
-    let lists = |command, option| Help::of(PROGRAM, command).options.iter().any(|it| it == option);
-    for option in ["--retention-size", "--flush-after"] {
-        assert!(lists("run", option) && !lists("crash", option), "{option}");
-    }
-    assert!(lists("crash", "--segment-size"));
 }

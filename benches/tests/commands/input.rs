@@ -55,15 +55,13 @@ fn an_ambiguous_or_invalid_value_is_refused_with_the_reason() {
 #[test]
 fn k_and_m_in_block_sizes_mean_kib_and_mib_unless_the_decimal_size_is_block_aligned() {
     let dir = empty_test_dir("input-blocks");
-    let flags = "--blocks 4k,64KB,1m,512k,8KiB --synced-blocks 8k --synced-depths 1 \
-                 --synced-time 1ms --json out.json";
+    let flags = "--blocks 4k,64KB,1m,512k,8KiB --synced-time 0s --json out.json";
     let printed = run_bench(&dir, &format!("{SMALL_CEILING_COMMAND} {flags}"), 0);
     let result = support::read_json(&dir.join("out.json"));
     let blocks = |key: &str| -> Value {
         result[key].as_array().unwrap().iter().map(|cell| cell["block_bytes"].clone()).collect()
     };
     assert_eq!(blocks("sweep"), json!([4096, 65_536, 1 << 20, 512_000, 8192]));
-    assert_eq!(blocks("synced_sweep"), json!(vec![8192; support::sync_method_count(&dir)]));
     assert_eq!(printed.matches("warning: block size").count(), 1, "{printed}");
     assert!(printed.contains("512k is 512000 bytes; write 512KiB for 524288"), "{printed}");
 

@@ -26,30 +26,23 @@ fn options_without_effect_are_named_in_a_warning() {
     // printed before the refusal.
     fs::write(dir.join("foreign"), "").unwrap();
     for (args, options) in [
-        ("run --ack appended --flush-after 1ms --consumers 4 --percentiles 50 --verify", ""),
+        ("run --ack appended --consumers 4 --percentiles 50 --verify", ""),
         ("run fsync --durable-time 1s --durable-producers 2 --journal --seed 2", ""),
-        (
-            "run fsync --ack written --verify --poll-size 1M --total 1M",
-            "--ack --poll-size --total --verify",
-        ),
-        ("run fsync --preallocate --ceiling-depth 4", "--ceiling-depth --preallocate"),
+        ("run fsync --ack written --verify --total 1M", "--ack --total --verify"),
+        ("run fsync --segment-size 1MiB --ceiling-depth 4", "--ceiling-depth --segment-size"),
         ("run --durable-time 1s --durable-producers 64", "--durable-producers --durable-time"),
         ("run mixed --durable-samples 5", "--durable-samples"),
         ("run mixed --durable-samples 0", ""),
-        ("run recovery --consumers 2 --no-verify-reads", "--consumers --no-verify-reads"),
+        ("run recovery --consumers 2", "--consumers"),
         ("run recovery --retention-time 1s", "--retention-time"),
         ("run --consumers 5 --tail 5 --catch-up 4", "--consumers --tail"),
-        ("run --partitions 1 --skew 1", "--skew"),
         ("run --rate 1M --total 1M --in-flight 2", "--in-flight"),
-        ("run --enforce-fsync --ack appended --flush-after 1ms", "--ack --flush-after"),
         ("run --retention-size 100M", "--retention-size"),
         ("run --retention-size 100M --segment-size 1MiB", ""),
         ("run --percentiles 50 --quiet", "--percentiles"),
         ("run --verbose --json -", "--verbose"),
         ("run scale --percentiles 50", "--percentiles"),
         ("run sweep --durable-samples 5", "--durable-samples"),
-        ("crash --messages-required-to-save 1", "--messages-required-to-save"),
-        ("ceiling --synced-time 0s --synced-depths 1", "--synced-depths"),
         ("ceiling --blocks 4k --total 1G", "--total"),
     ] {
         assert_eq!(options_warned_about(&dir, &format!("{args} --dir ."), 2), options, "{args}");
@@ -63,7 +56,6 @@ fn a_command_succeeds_despite_an_option_without_effect() {
                --durable-samples 0 --durable-time 1s --keep --dir kept";
     assert_eq!(options_warned_about(&dir, run, 0), "--durable-time");
     assert_eq!(options_warned_about(&dir, "verify kept", 0), "");
-    assert_eq!(options_warned_about(&dir, "verify kept --readers 2", 0), "--readers");
 
     let row = json!({"what": "1 KB", "rounds": {"engine": [1]}});
     let micro = json!({"schema": 1, "bench": "append", "tables": [{"rows": [row]}]});

@@ -113,8 +113,7 @@ fn the_recovery_preset_reports_startup_after_a_close_and_a_kill() {
 
 #[test]
 fn the_shuffle_preset_runs_with_shuffling_enabled() {
-    let (json, _) =
-        run_preset("shuffle", &format!("{SMALL_BATCH_FLAGS} --headers 2 --partitions 7"));
+    let (json, _) = run_preset("shuffle", &format!("{SMALL_BATCH_FLAGS} --partitions 7"));
     assert_positive(&json, "/ratio/append");
     assert_eq!(json["settings"]["shuffle"], true);
 }
@@ -129,32 +128,14 @@ fn the_verify_preset_reports_a_verify_phase() {
 #[test]
 fn an_open_loop_is_labelled_and_sends_the_scheduled_number_of_appends() {
     let dir = empty_test_dir("open-loop");
-    let flags = "run --duration 600ms --warm-up 100ms --rate 500msg --batch-messages 1 \
+    let flags = "run --duration 600ms --rate 500msg --batch-messages 1 \
                  --message-size 100 --durable-samples 0 --json out.json -v";
     let printed = unwrap_lines(&run_bench(&dir, flags, 0));
     assert!(printed.contains("500 messages/s (open loop)"), "{printed}");
     let json = read_json(&dir.join("out.json"));
     assert_eq!(json["settings"]["loop"], "open");
-    // Regardless of the disk's speed, the count covers all appends scheduled after the warm-up. It
-    // may also include warm-up appends that were acknowledged late.
-    let count = json["append"]["latency_us"]["count"].as_u64().unwrap();
-    assert!((296..=352).contains(&count), "{count}");
-}
-
-#[test]
-fn an_open_loop_supports_poisson_arrivals_bursts_and_skew() {
-    let dir = empty_test_dir("open-loop-random");
-    let flags = "run --duration 500ms --rate 2000msg --arrivals poisson --burst 5 --skew 0.99 \
-                 --entropy 20 --partitions 8 --batch-messages 1 --message-size 200 --verify \
-                 --durable-samples 0 --json out.json -v";
-    let printed = unwrap_lines(&run_bench(&dir, flags, 0));
-    assert!(printed.contains("(open loop, poisson arrivals of 5)"), "{printed}");
-    assert!(printed.contains("partitions 8 (skew 0.99)"), "{printed}");
-    assert!(printed.contains("20 % random"), "{printed}");
-    let json = read_json(&dir.join("out.json"));
-    let settings = &json["settings"];
-    assert_eq!((&settings["arrivals"], &settings["burst"]), (&"poisson".into(), &5.into()));
-    assert_eq!((&settings["skew"], &settings["entropy_percent"]), (&0.99.into(), &20.into()));
+    // Regardless of the disk's speed, every scheduled append is sent.
+    assert_eq!(json["append"]["latency_us"]["count"], 300);
     assert_positive(&json, "/append/response_latency_us/p50");
     assert_matches_schema("run", &json);
 }
@@ -165,7 +146,7 @@ fn segment_size_and_retention_flags_are_applied_to_the_topic() {
     // The run must append more than 65 MiB for anything to be deleted: retention keeps at least one
     // segment (1 MiB) plus the largest possible batch (64 MiB) per partition.
     let flags = "run --total 80MiB --rounds 1 --partitions 1 --producers 1 --segment-size 1MiB \
-                 --retention-size 2MiB --messages-required-to-save 10 --flush-after 1ms \
+                 --retention-size 2MiB \
                  --ack appended --durable-samples 0 --verify --keep --dir here --json out.json";
     run_bench(&dir, flags, 0);
     let json = read_json(&dir.join("out.json"));
@@ -298,7 +279,7 @@ fn a_low_rate_run_never_reports_more_than_the_scheduled_rate() {
 
 #[test]
 fn a_quiet_run_still_warns_if_no_append_was_measured() {
-    let flags = "run -q --rounds 1 --total 1M --warm-up 600s --durable-samples 0";
+    let flags = "run -q --rounds 1 --duration 1ns --durable-samples 0";
     let printed = run_bench(&empty_test_dir("no-append"), flags, 0);
     assert!(printed.contains("no append was acknowledged"), "{printed}");
 }

@@ -21,7 +21,7 @@ struct SegmentFixture {
 impl SegmentFixture {
     fn new(name: &str) -> SegmentFixture {
         let work_dir = test_dir(name);
-        let sizes = Sizes { messages: 1..4, payload: 0..3000, headers: 1, entropy_percent: 80 };
+        let sizes = Sizes { messages: 1..4, payload: 0..3000 };
         let content = Content::of(9, &sizes).unwrap();
         let mut fixture = SegmentFixture { work_dir, content, sent: SentBatchCounts::empty(2, 2) };
         for partition in 0..2 {

@@ -50,11 +50,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             self.ensure_engine_open(state)?;
             // This load keeps the time limit of `--duration`. With that flag the plan has enough
             // batches to fill the disk, so only the time limit stops the producers.
-            let load = ProducerWorkload {
-                schedule: None,
-                warm_up: Duration::ZERO,
-                ..self.producer_load()
-            };
+            let load = ProducerWorkload { schedule: None, ..self.producer_load() };
             let context = self.round_context(state.number, &self.content);
             let engine = state.engine.as_ref().expect("opened above");
             produce::run_producers(
@@ -178,23 +174,18 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         if engine_bytes == 0 || settings.preset.has_multiple_runs() || self.interrupt.is_raised() {
             return Ok(None);
         }
-        let engine_syncs = (!settings.log.enforce_fsync).then_some(syncs);
-        let cadence = match engine_syncs {
-            Some(syncs) => SyncPlan {
-                sync_count: (syncs as f64 * raw_io_bytes as f64 / engine_bytes as f64).round()
-                    as u64,
-                // Like the engine, allow one sync in flight per partition. This limit is per
-                // io_uring instance, so the partitions are divided among the rings.
-                in_flight_max: u64::from(settings.partitions)
-                    .div_ceil(settings.baseline_shape.rings as u64),
-            },
-            None => SyncPlan { sync_count: u64::MAX, in_flight_max: u64::MAX },
+        let cadence = SyncPlan {
+            sync_count: (syncs as f64 * raw_io_bytes as f64 / engine_bytes as f64).round() as u64,
+            // Like the engine, allow one sync in flight per partition. This limit is per
+            // io_uring instance, so the partitions are divided among the rings.
+            in_flight_max: u64::from(settings.partitions)
+                .div_ceil(settings.baseline_shape.rings as u64),
         };
         let result = |raw_io_mb_per_s, raw_io_syncs, raw_io_bytes| SameSyncRateBaseline {
             raw_io_mb_per_s,
             raw_io_syncs,
             raw_io_bytes,
-            engine_syncs,
+            engine_syncs: syncs,
             engine_bytes,
             capped: raw_io_syncs < cadence.sync_count,
         };
@@ -275,9 +266,6 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         let settings = self.settings;
         let schedule = |appends_per_s| Schedule {
             appends_per_s,
-            arrivals: settings.arrivals,
-            appends_per_burst: settings.appends_per_burst,
-            seed: settings.seed,
             overdue_append_grace_period: OVERDUE_APPEND_GRACE_PERIOD,
         };
         ProducerWorkload {
@@ -286,8 +274,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             plan: &self.plan,
             in_flight_max_per_producer: self.in_flight_limit(),
             schedule: self.target_batches_per_s.map(schedule),
-            duration: settings.duration.map(|time| settings.warm_up + time),
-            warm_up: settings.warm_up,
+            duration: settings.duration,
             on_measurement_start: None,
             on_ack: None,
         }
