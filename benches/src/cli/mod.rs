@@ -40,7 +40,6 @@ use crate::run::preset::Preset;
 use crate::run::series::SeriesRow;
 use crate::run::{self, RunEndReason, StepStart};
 use crate::run_error::RunError;
-use crate::usage;
 use crate::work_dir::{WorkDir, WorkDirError};
 
 /// The data read back differs from the data that was sent.
@@ -110,7 +109,7 @@ fn run_engine_benchmark(
     let quiet = outputs.is_quiet();
     print_warnings(given.run_warnings(args, slice::from_ref(&settings), quiet));
     raise_and_report_resource_limits(settings.runtime, settings.shards, quiet);
-    usage::open_hardware_counters();
+
     // Declared first so that it outlives the working directory, whose removal on drop can be slow.
     let _slow_stop_guard = print_notice_on_slow_shutdown(&interrupt);
     let mut work_dir = acquire_work_dir(&args.work_dir)?;
@@ -174,7 +173,7 @@ fn run_benchmark_series<R: SeriesRow>(
         false => print_within(table_width(detail), |out| writeln!(out, "{line}")),
     };
     raise_and_report_resource_limits(args.runtime, grid[grid.len() - 1].shards, quiet);
-    usage::open_hardware_counters();
+
     let _slow_stop_guard = print_notice_on_slow_shutdown(&interrupt);
     let mut work_dir = acquire_work_dir(&args.work_dir)?;
     let machine = &Machine {

@@ -4,30 +4,17 @@
 //! whole device, so they include the producers, the kernel's workers, and the disk traffic of other
 //! programs. A value that the kernel does not provide is `None`, and null in reports.
 
-mod counters;
 mod journal;
 mod kernel;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use counters::HardwareCounters;
 pub use journal::{JournalUse, STEADY_LAPS};
 use kernel::{DeviceIoStats, ProcessIo, Rusage, ThreadCpuTimes};
-
-/// Hardware counters include only threads that start after they are opened: see
-/// [`open_hardware_counters`].
-static COUNTERS: OnceLock<HardwareCounters> = OnceLock::new();
-
-/// Opens the hardware counters. Call this before starting any thread, so that all threads are
-/// counted. Otherwise the first phase opens them.
-pub(crate) fn open_hardware_counters() {
-    COUNTERS.get_or_init(HardwareCounters::open);
-}
 
 /// Measures resource usage between `start` and `stop`.
 #[derive(Debug)]
@@ -49,8 +36,6 @@ struct CounterSnapshot {
     io: Option<ProcessIo>,
     device: Option<DeviceIoStats>,
     page_cache_bytes: Option<u64>,
-    instructions: Option<u64>,
-    cycles: Option<u64>,
 }
 
 /// The resources used by one phase, or by several together.
@@ -83,9 +68,6 @@ pub(crate) struct ResourceUsage {
     pub(crate) engine_syncs: Option<u64>,
     /// The journals' activity. None without a journal, and in phases without the engine.
     pub(crate) journal: Option<JournalUse>,
-    /// Instructions in user mode. This and `cycles` need hardware counters.
-    pub(crate) instructions: Option<u64>,
-    pub(crate) cycles: Option<u64>,
 }
 
 impl UsageMeter {
@@ -122,14 +104,11 @@ impl UsageMeter {
 
 impl CounterSnapshot {
     fn now(device_stat: Option<&Path>) -> CounterSnapshot {
-        let counters = COUNTERS.get_or_init(HardwareCounters::open);
         CounterSnapshot {
             rusage: Rusage::now(),
             io: ProcessIo::now(),
             device: device_stat.and_then(DeviceIoStats::now),
             page_cache_bytes: kernel::page_cache_bytes(),
-            instructions: counters.instructions(),
-            cycles: counters.cycles(),
         }
     }
 }
@@ -144,7 +123,6 @@ fn usage_between(begin: &CounterSnapshot, end: &CounterSnapshot, wall: Duration)
     let io = |of: fn(&ProcessIo) -> u64| {
         Some(of(end.io.as_ref()?).saturating_sub(of(begin.io.as_ref()?)))
     };
-    let hardware = |end: Option<u64>, begin: Option<u64>| Some(end?.saturating_sub(begin?));
     ResourceUsage {
         wall_time: wall,
         cpu_user: time(|used| used.user_cpu_time),
@@ -166,8 +144,6 @@ fn usage_between(begin: &CounterSnapshot, end: &CounterSnapshot, wall: Duration)
             .map(|(end, begin)| end.cast_signed().wrapping_sub(begin.cast_signed())),
         engine_syncs: None,
         journal: None,
-        instructions: hardware(end.instructions, begin.instructions),
-        cycles: hardware(end.cycles, begin.cycles),
     }
 }
 
@@ -211,8 +187,6 @@ impl ResourceUsage {
                 .map(|(a, b)| a.saturating_add(b)),
             engine_syncs: sum(self.engine_syncs, other.engine_syncs),
             journal: self.journal.zip(other.journal).map(|(a, b)| a.plus(b)),
-            instructions: sum(self.instructions, other.instructions),
-            cycles: sum(self.cycles, other.cycles),
         }
     }
 
@@ -245,8 +219,6 @@ impl ResourceUsage {
             page_cache_growth_bytes: Some(-4096),
             engine_syncs: Some(2),
             journal: None,
-            instructions: None,
-            cycles: None,
         }
     }
 
@@ -327,8 +299,6 @@ impl ResourceUsage {
             "page_cache_growth_bytes": self.page_cache_growth_bytes,
             "engine_syncs": self.engine_syncs,
             "journal": self.journal,
-            "instructions": self.instructions,
-            "cycles": self.cycles,
         })
     }
 }

@@ -47,7 +47,7 @@ fn a_missing_counter_stays_unknown_in_sums_and_json() {
         CounterSnapshot { rusage: Some(Rusage::default()), ..CounterSnapshot::default() };
     let known = usage_between(&snapshot, &snapshot, Duration::from_secs(1));
     assert_eq!((known.cpu_percent(), known.switches_voluntary), (Some(0.0), Some(0)));
-    assert_eq!((known.read_calls, known.device, known.instructions), (None, None, None));
+    assert_eq!((known.read_calls, known.device), (None, None));
     assert_eq!((known.peak_rss_bytes, known.page_cache_growth_bytes), (None, None));
     let unknown = usage_between(&CounterSnapshot::default(), &snapshot, Duration::from_secs(1));
     assert_eq!(unknown.total_cpu_time(), None);
@@ -86,8 +86,6 @@ fn usage_is_the_difference_between_two_snapshots() {
             flushes: 14 * times,
         }),
         page_cache_bytes: Some(15 * times),
-        instructions: Some(16 * times),
-        cycles: Some(17 * times),
     };
     let used = usage_between(&snapshot(1), &snapshot(3), Duration::from_secs(9));
     let seconds = |seconds| Some(Duration::from_secs(seconds));
@@ -100,7 +98,6 @@ fn usage_is_the_difference_between_two_snapshots() {
         DeviceIoStats { read_bytes: 22, written_bytes: 24, reads: 36, writes: 26, flushes: 28 };
     assert_eq!(used.device, Some(device));
     assert_eq!(used.page_cache_growth_bytes, Some(30));
-    assert_eq!((used.instructions, used.cycles), (Some(32), Some(34)));
 }
 
 #[test]

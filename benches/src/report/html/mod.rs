@@ -180,7 +180,7 @@ const METRIC_ROWS: [RowLabelAndJsonPointer; 17] = [
     ("% of matched speed (append: burst)", "/summary/matched/share"),
 ];
 
-const RESOURCE_USAGE_ROWS: [RowLabelAndJsonPointer; 26] = [
+const RESOURCE_USAGE_ROWS: [RowLabelAndJsonPointer; 25] = [
     ("device operations per second", "/usage/device_operations_per_s"),
     ("IOPS used, %", "/limit/iops_share"),
     ("bandwidth used, %", "/limit/bandwidth_share"),
@@ -206,7 +206,6 @@ const RESOURCE_USAGE_ROWS: [RowLabelAndJsonPointer; 26] = [
     ("not yet drained at the end, MB", "/usage/journal/backlog_bytes"),
     ("peak memory, MB", "/usage/peak_rss_bytes"),
     ("page cache growth, MB", "/usage/page_cache_growth_bytes"),
-    ("instructions", "/usage/instructions"),
 ];
 
 fn metrics_table(phases: &[PhaseView<'_>]) -> String {
