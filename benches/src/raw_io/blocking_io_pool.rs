@@ -1,14 +1,15 @@
 //! The baseline without io_uring: one thread per request in flight, each making blocking calls.
-#![expect(unsafe_code, reason = "hands memory to the kernel; contracts in crates/UNSAFE.md")]
 
 use std::collections::VecDeque;
-use std::io;
-use std::os::fd::RawFd;
-use std::sync::LazyLock;
+use std::fs::File;
+use std::io::{self, IoSlice};
+use std::os::unix::fs::FileExt;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, LazyLock};
 use std::thread;
 
 use corelog::machine::Runtime;
+use rustix::io::{Errno, ReadWriteFlags, pwritev2};
 
 use super::ring::{IoCompletion, WriteSync};
 
@@ -24,53 +25,36 @@ pub(super) fn uses_blocking_threads() -> bool {
 
 pub(super) struct BlockingRequest {
     pub(super) buffer_slot: usize,
-    pub(super) fd: RawFd,
-    pub(super) buffer: libc::iovec,
+    pub(super) file: Arc<File>,
+    /// The slot's bytes, which the ring lends until the completion.
+    pub(super) buffer: &'static mut [u8],
     pub(super) position: u64,
     /// The sync mode of a write, or `None` for a read.
     pub(super) sync_mode_if_write: Option<WriteSync>,
 }
 
-// SAFETY: the request has exclusive use of its buffer until it completes.
-unsafe impl Send for BlockingRequest {}
-
 impl BlockingRequest {
-    /// Makes the blocking calls and sends the same completions as io_uring would produce.
-    ///
-    /// # Safety
-    ///
-    /// As for [`BlockingIoPool::push`].
-    unsafe fn perform(self, done: &Sender<IoCompletion>) {
-        let BlockingRequest {
-            buffer_slot: slot,
-            fd,
-            buffer,
-            position,
-            sync_mode_if_write: write_sync,
-        } = self;
-        let checked = |result: isize| u32::try_from(result).map_err(|_| io::Error::last_os_error());
-        let flags = if write_sync == Some(WriteSync::Dsync) { libc::RWF_DSYNC } else { 0 };
-        let call = if write_sync.is_some() { libc::pwritev2 } else { libc::preadv2 };
-        // SAFETY: the caller guarantees that `fd` is open, and that the buffer is mapped and not
-        // otherwise in use.
-        let result = checked(unsafe { call(fd, &buffer, 1, position.cast_signed(), flags) });
-        let synced = (write_sync == Some(WriteSync::LinkedFdatasync)).then(|| match result {
-            // SAFETY: the descriptor is open, and no memory is passed.
-            Ok(_) => checked(unsafe { libc::fdatasync(fd) } as isize),
-            Err(_) => Err(io::Error::from_raw_os_error(libc::ECANCELED)),
-        });
-        let _ = done.send(IoCompletion {
-            buffer_slot: slot,
-            is_fdatasync: false,
-            transferred_bytes: result,
-        });
-        if let Some(result) = synced {
-            let _ = done.send(IoCompletion {
-                buffer_slot: slot,
-                is_fdatasync: true,
-                transferred_bytes: result,
+    /// Makes the blocking calls and returns the same completions as io_uring would produce. It
+    /// consumes the request, so the loan of the buffer ends before a completion can be seen.
+    fn perform(self) -> impl Iterator<Item = IoCompletion> {
+        let BlockingRequest { buffer_slot, file, buffer, position, sync_mode_if_write } = self;
+        let write = |flags| Ok(pwritev2(&*file, &[IoSlice::new(buffer)], position, flags)?);
+        let transferred = match sync_mode_if_write {
+            Some(WriteSync::Dsync) => write(ReadWriteFlags::DSYNC),
+            Some(_) => write(ReadWriteFlags::empty()),
+            None => file.read_at(buffer, position),
+        };
+        let synced =
+            (sync_mode_if_write == Some(WriteSync::LinkedFdatasync)).then(|| match transferred {
+                Ok(_) => file.sync_data().map(|()| 0),
+                Err(_) => Err(Errno::CANCELED.into()),
             });
-        }
+        let completion = |is_fdatasync, result: io::Result<usize>| IoCompletion {
+            buffer_slot,
+            is_fdatasync,
+            transferred_bytes: result.map(|bytes| bytes as u32),
+        };
+        [completion(false, transferred)].into_iter().chain(synced.map(|it| completion(true, it)))
     }
 }
 
@@ -89,11 +73,10 @@ impl BlockingIoPool {
         let completion_channel = channel();
         let start = |_| {
             let (sender, requests) = channel::<BlockingRequest>();
-            let completion_channel = completion_channel.0.clone();
-            // SAFETY: every request comes from `push`, whose caller keeps the file open and the
-            // buffer valid until the request completes.
-            let serve =
-                move || requests.iter().for_each(|it| unsafe { it.perform(&completion_channel) });
+            let done = completion_channel.0.clone();
+            let serve = move || {
+                requests.iter().flat_map(BlockingRequest::perform).try_for_each(|it| done.send(it))
+            };
             thread::Builder::new().name("baseline-io".to_owned()).spawn(serve).map(|_| sender)
         };
         let count = if slots == 1 { 0 } else { slots.min(THREADS_MAX) };
@@ -107,12 +90,7 @@ impl BlockingIoPool {
     }
 
     /// Queues a request, which the next `submit` starts.
-    ///
-    /// # Safety
-    ///
-    /// Until the request completes, the file must stay open, and the buffer must stay mapped and
-    /// not be used otherwise.
-    pub(super) unsafe fn push(&mut self, request: BlockingRequest) {
+    pub(super) fn push(&mut self, request: BlockingRequest) {
         self.unsubmitted_requests.push(request);
     }
 
@@ -123,9 +101,7 @@ impl BlockingIoPool {
                 Some(thread) => {
                     self.request_senders[thread].send(request).expect("the thread is running")
                 }
-                // SAFETY: the caller of `push` keeps the file open and the buffer valid until the
-                // request completes.
-                None => unsafe { request.perform(&self.completion_channel.0) },
+                None => self.received_completions.extend(request.perform()),
             }
         }
         let missing = min_completions.saturating_sub(self.received_completions.len());

@@ -10,6 +10,8 @@ use std::io;
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
 use std::os::fd::AsRawFd;
+use std::slice;
+use std::sync::Arc;
 
 use io_uring::squeue::Flags;
 use io_uring::{IoUring, opcode, types};
@@ -62,7 +64,7 @@ enum Backend {
 /// An I/O ring with its files and buffer slots. It must stay on the thread that created it.
 pub(crate) struct Ring {
     backend: Backend,
-    files: Vec<File>,
+    files: Vec<Arc<File>>,
     slots: ManuallyDrop<BufferSlots>,
     is_slot_busy: Vec<bool>,
     /// The index of each slot's file.
@@ -100,8 +102,8 @@ impl Ring {
         ring.submitter()
             .register_files(&fds)
             .map_err(|error| error_with_hint("registering files with io_uring", &error))?;
-        let (base, bytes) = slots.region_ptr_and_len();
-        let region = [libc::iovec { iov_base: base.cast(), iov_len: bytes }];
+        let bytes = slots.count() * slots.slot_bytes();
+        let region = [libc::iovec { iov_base: slots.slot_ptr(0).cast(), iov_len: bytes }];
         // SAFETY: the region stays mapped as long as the ring exists: `Ring` owns both, and unmaps
         // only after every request has completed (`Drop`). The kernel also pins the pages.
         let registered_buffers =
@@ -110,7 +112,8 @@ impl Ring {
         Ok(Ring::from_parts(Backend::Uring(Box::new(ring)), files, slots, granted))
     }
 
-    fn with_thread_pool(files: Vec<File>, slots: BufferSlots) -> io::Result<Ring> {
+    /// Creates a ring that makes blocking calls. With one slot, it makes them on this thread.
+    pub(super) fn with_thread_pool(files: Vec<File>, slots: BufferSlots) -> io::Result<Ring> {
         let threads = BlockingIoPool::start(slots.count())
             .map_err(|error| error_with_hint("starting threads", &error))?;
         let granted = Granted {
@@ -130,7 +133,7 @@ impl Ring {
         Ring {
             backend,
             file_index_by_slot: (0..slots.count()).map(|slot| slot % files.len()).collect(),
-            files,
+            files: files.into_iter().map(Arc::new).collect(),
             is_slot_busy: vec![false; slots.count()],
             slots: ManuallyDrop::new(slots),
             in_flight: 0,
@@ -144,7 +147,7 @@ impl Ring {
         self.kernel_features
     }
 
-    pub(crate) fn files(&self) -> &[File] {
+    pub(crate) fn files(&self) -> &[Arc<File>] {
         &self.files
     }
 
@@ -164,9 +167,10 @@ impl Ring {
             !self.is_slot_busy[slot],
             "slot {slot} is the kernel's while a request is in flight"
         );
-        // SAFETY: no request on this slot is in flight: `push` sets `is_slot_busy`, which is
-        // cleared only when the read or write has completed.
-        unsafe { self.slots.bytes_mut(slot) }
+        // SAFETY: the slot is mapped and initialised (anonymous memory is zero), and `&mut self` rules
+        // out other references. No request on it is in flight: `queue_request` sets `is_slot_busy`,
+        // which is cleared only when the read or write has completed.
+        unsafe { slice::from_raw_parts_mut(self.slots.slot_ptr(slot), self.slots.slot_bytes()) }
     }
 
     /// Directs the slot's later requests to the file with this index.
@@ -265,19 +269,15 @@ impl Ring {
                     .expect("the ring has two entries per slot");
             }
             Backend::Threads(threads) => {
-                let buffer = libc::iovec { iov_base: pointer.cast(), iov_len: len };
-                let fd = self.files[target].as_raw_fd();
-                // SAFETY: the slot is marked busy, so its memory stays mapped and untouched until
-                // the request completes. The file stays open because `Ring` owns it.
-                unsafe {
-                    threads.push(BlockingRequest {
-                        buffer_slot: slot,
-                        fd,
-                        buffer,
-                        position,
-                        sync_mode_if_write: write_sync,
-                    })
-                };
+                threads.push(BlockingRequest {
+                    buffer_slot: slot,
+                    file: Arc::clone(&self.files[target]),
+                    // SAFETY: the slot is busy, so it stays mapped and is not used otherwise until its
+                    // completion. The pool drops the slice before it delivers that.
+                    buffer: unsafe { slice::from_raw_parts_mut(pointer, len) },
+                    position,
+                    sync_mode_if_write: write_sync,
+                });
             }
         }
         self.in_flight += 1 + usize::from(is_linked);

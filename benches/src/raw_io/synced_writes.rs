@@ -6,14 +6,13 @@
 //! that may ignore it.
 
 use std::fs::File;
-use std::io::{self, IoSlice};
+use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
 use corelog::internal::SyncMethod;
 use corelog_io::sim::Rng;
-use rustix::io::{ReadWriteFlags, pwritev2};
 
 use super::buffers::{BLOCK_BYTES, BufferSlots};
 use super::ring::{Ring, WriteSync};
@@ -153,9 +152,10 @@ pub(super) fn measure_latencies(
     if !path.exists() {
         create_written_file(&path)?;
     }
-    let file = file::open_existing_direct(&path)?;
-    let blocking = file::open_existing_direct(&path)?;
-    let mut ring = ring_with_one_slot(file, write_bytes, &path)?;
+    let open =
+        |new| ring_with_one_slot(file::open_existing_direct(&path)?, write_bytes, &path, new);
+    let mut uring = open(Ring::with_files)?;
+    let mut blocking = open(Ring::with_thread_pool)?;
     let mut positions = (0..=FILE_BYTES - write_bytes as u64).step_by(write_bytes).cycle();
     let mut synced = Synced::default();
     let begun = Instant::now();
@@ -163,16 +163,12 @@ pub(super) fn measure_latencies(
     while taken < samples && (taken < SAMPLES_MIN || begun.elapsed() < budget) {
         let turn = SAMPLES_PER_TURN.min(samples - taken);
         for way in WAYS.into_iter().filter(|way| raw_io.sync_methods().contains(&way.0)) {
+            let ring = if way.1 == Wait::Blocking { &mut blocking } else { &mut uring };
             for position in positions.by_ref().take(turn as usize) {
                 ring.idle_slot_mut(0)[..8].copy_from_slice(&position.to_le_bytes());
                 let start = Instant::now();
-                match way.1 {
-                    Wait::Blocking => {
-                        write_blocking(&blocking, ring.idle_slot_mut(0), position, way.0)
-                    }
-                    wait => write_on_ring(&mut ring, position, way.0.to_write_sync(), wait),
-                }
-                .map_err(|error| RawIoError::new(Step::Write { position }, &path, error))?;
+                write_on_ring(ring, position, way.0.to_write_sync(), way.1)
+                    .map_err(|error| RawIoError::new(Step::Write { position }, &path, error))?;
                 synced.record(way, start.elapsed());
                 raw_io.check_interrupt(&path)?;
             }
@@ -185,7 +181,7 @@ pub(super) fn measure_latencies(
 /// Creates the file and syncs all its blocks, so that the measured writes change no metadata.
 fn create_written_file(path: &Path) -> Result<(), RawIoError> {
     let file = file::create_preallocated(path, FILE_BYTES)?;
-    let mut ring = ring_with_one_slot(file, GROUP_BYTES_MAX, path)?;
+    let mut ring = ring_with_one_slot(file, GROUP_BYTES_MAX, path, Ring::with_files)?;
     for position in (0..FILE_BYTES).step_by(GROUP_BYTES_MAX) {
         write_on_ring(&mut ring, position, WriteSync::Unsynced, Wait::Sleeping)
             .map_err(|error| RawIoError::new(Step::Write { position }, path, error))?;
@@ -193,20 +189,18 @@ fn create_written_file(path: &Path) -> Result<(), RawIoError> {
     ring.files()[0].sync_all().map_err(|error| RawIoError::new(Step::Sync, path, error))
 }
 
-fn ring_with_one_slot(file: File, bytes: usize, path: &Path) -> Result<Ring, RawIoError> {
+fn ring_with_one_slot(
+    file: File,
+    bytes: usize,
+    path: &Path,
+    new: fn(Vec<File>, BufferSlots) -> io::Result<Ring>,
+) -> Result<Ring, RawIoError> {
     let slots =
         BufferSlots::new(1, bytes).map_err(|error| RawIoError::new(Step::Map, path, error))?;
     let mut ring =
-        Ring::new(file, slots).map_err(|error| RawIoError::new(Step::Ring, path, error))?;
+        new(vec![file], slots).map_err(|error| RawIoError::new(Step::Ring, path, error))?;
     Rng::new(0).fill(ring.idle_slot_mut(0));
     Ok(ring)
-}
-
-fn write_blocking(file: &File, bytes: &[u8], position: u64, method: Method) -> io::Result<()> {
-    let is_dsync = method == Method::Dsync;
-    let flags = if is_dsync { ReadWriteFlags::DSYNC } else { ReadWriteFlags::empty() };
-    check_whole_write(pwritev2(file, &[IoSlice::new(bytes)], position, flags)?, bytes.len())?;
-    if is_dsync { Ok(()) } else { file.sync_data() }
 }
 
 /// Submits one write, with its linked sync if any, to an idle ring and waits for completion.
@@ -221,18 +215,15 @@ fn write_on_ring(ring: &mut Ring, position: u64, sync: WriteSync, wait: Wait) ->
                 thread::yield_now();
             }
             None => ring.submit(ring.in_flight())?,
-            Some(done) if done.is_fdatasync => _ = done.transferred_bytes?,
-            Some(done) => check_whole_write(done.transferred_bytes? as usize, len)?,
+            Some(done) => {
+                let written = done.transferred_bytes? as usize;
+                if !done.is_fdatasync && written != len {
+                    return Err(io::Error::other(format!("{written} bytes of {len} were written")));
+                }
+            }
         }
     }
     Ok(())
-}
-
-fn check_whole_write(written: usize, len: usize) -> io::Result<()> {
-    match written == len {
-        true => Ok(()),
-        false => Err(io::Error::other(format!("{written} bytes of {len} were written"))),
-    }
 }
 
 #[cfg(test)]
