@@ -200,8 +200,7 @@ impl DurableBench<'_> {
     ) -> Result<PhaseResult, Failed> {
         let (latencies, cpu) =
             self.engine.metered(|| producers(MeasurementWindow::starting_soon(self.phase_time)))?;
-        let mut latency = Latency::default();
-        latencies.iter().for_each(|one| latency.merge(one));
+        let latency = Latency::from_iter(&latencies);
         Ok(PhaseResult {
             appends_per_s: latency.count() as f64 / self.phase_time.as_secs_f64(),
             latency,

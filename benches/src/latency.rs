@@ -3,12 +3,18 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::report::PercentilesJson;
 
 /// The precision of recorded values, which keeps percentiles within 0.1 %.
 const SIGNIFICANT_DIGITS: u8 = 3;
 
 /// A histogram of operation latencies. Its range grows as needed, and its maximum is exact.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+#[serde(into = "PercentilesJson")]
+#[schemars(with = "PercentilesJson")]
 pub struct Latency {
     histogram_ns: Histogram<u64>,
     max_nanos: u64,
@@ -23,6 +29,14 @@ impl Default for Latency {
 /// Returns an empty histogram for nanoseconds, with the precision that all latency histograms use.
 pub(crate) fn empty_histogram() -> Histogram<u64> {
     Histogram::new(SIGNIFICANT_DIGITS).expect("3 digits are within the crate's limits")
+}
+
+impl<'a> FromIterator<&'a Latency> for Latency {
+    fn from_iter<I: IntoIterator<Item = &'a Latency>>(all: I) -> Latency {
+        let mut merged = Latency::default();
+        all.into_iter().for_each(|one| merged.merge(one));
+        merged
+    }
 }
 
 impl Latency {

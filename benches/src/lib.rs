@@ -13,7 +13,7 @@
 //! | `usage`, `machine` | Resource usage and the machine description |
 //! | `check`, `crash` | Data verification, also after a process is killed |
 //! | `stats`, `latency` | Medians, confidence intervals and histograms |
-//! | `units`, `size` | Formatting of numbers, times and sizes |
+//! | `units`, `size`, `table` | Formatting of numbers, times, sizes and tables |
 //! | `report`, `compare`, `doctor` | Reports, comparison of results and environment checks |
 //! | [`micro`] | The micro-benchmark harness |
 
@@ -41,6 +41,7 @@ mod run;
 mod run_error;
 mod size;
 pub mod stats;
+mod table;
 mod units;
 mod usage;
 pub mod work_dir;

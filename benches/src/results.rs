@@ -7,9 +7,12 @@
 
 use std::time::{Duration, Instant};
 
+use schemars::JsonSchema;
+use serde::Serialize;
+
 use crate::latency::Latency;
-use crate::stats::per_second::PerSecondLatencies;
-use crate::stats::{median, median_interval};
+use crate::phases::phase_stats::PhaseStats;
+use crate::stats::{mb_per_s, median, median_interval};
 use crate::usage::{JournalUse, ResourceUsage};
 
 /// The length of one interval of a [`ThroughputSeries`].
@@ -56,16 +59,6 @@ pub(crate) enum Pacing {
     },
 }
 
-impl Pacing {
-    /// Returns the name used in JSON.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Pacing::ClosedLoop { .. } => "closed",
-            Pacing::OpenLoop { .. } => "open",
-        }
-    }
-}
-
 /// The metric by which a phase is compared with its baseline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PhaseMetric {
@@ -101,53 +94,88 @@ impl PhaseMetric {
 pub(crate) struct PhaseRound {
     /// The time from the start of the run to the start of this phase.
     pub(crate) start_time_in_run: Duration,
-    /// Measured time, never 0.
-    pub(crate) elapsed: Duration,
-    /// The bytes of the batches that were appended or read.
-    pub(crate) bytes: u64,
-    /// The number of messages in those batches.
-    pub(crate) messages: u64,
-    /// The time from each operation's actual start to its completion.
-    pub(crate) service_time: Latency,
-    /// The time from each operation's scheduled start to its completion. `None` in a closed loop,
-    /// which has no schedule.
-    pub(crate) response_time: Option<Latency>,
-    /// The work completed in each interval.
-    pub(crate) throughput_series: ThroughputSeries,
-    /// The latency that users see, per second: response times in an open loop, otherwise service
-    /// times.
-    pub(crate) latency_by_second: PerSecondLatencies,
+    pub(crate) stats: PhaseStats,
+    /// The time from the end of `stats` until everything was durable. Only `append` has it.
+    pub(crate) final_sync_time: Option<Duration>,
     /// The CPU and other resources that the whole process used during the phase.
     pub(crate) resource_usage: ResourceUsage,
-    /// The engine's value of the phase's metric.
-    pub(crate) engine_metric_value: f64,
+
     /// The raw I/O baseline's value in the same round. `None` if the user stopped the run before it
     /// was measured.
     pub(crate) baseline_metric_value: Option<f64>,
     /// The throughput of the workload-matched baseline (raw I/O plus copying and checksums), if the
     /// phase has one.
     pub(crate) workload_matched_baseline_mb_per_s: Option<f64>,
-    /// MB/s of the engine and of the raw baseline, each including its final sync.
-    pub(crate) synced_engine_and_baseline_mb_per_s: Option<(f64, f64)>,
+    /// MB/s of the raw baseline without its final sync.
+    pub(crate) burst_baseline_mb_per_s: Option<f64>,
     pub(crate) same_sync_rate_baseline: Option<SameSyncRateBaseline>,
 }
 
 impl PhaseRound {
+    /// Creates a round without a final sync and without further baselines.
+    pub(crate) fn new(
+        start_time_in_run: Duration,
+        stats: PhaseStats,
+        resource_usage: ResourceUsage,
+        baseline_metric_value: Option<f64>,
+    ) -> PhaseRound {
+        PhaseRound {
+            start_time_in_run,
+            stats,
+            final_sync_time: None,
+            resource_usage,
+            baseline_metric_value,
+            workload_matched_baseline_mb_per_s: None,
+            burst_baseline_mb_per_s: None,
+            same_sync_rate_baseline: None,
+        }
+    }
+
+    /// Returns the time over which rates are computed, which includes the final sync.
+    pub(crate) fn seconds(&self) -> f64 {
+        (self.stats.elapsed() + self.final_sync_time.unwrap_or_default()).as_secs_f64()
+    }
+
+    pub(crate) fn mb_per_s(&self) -> f64 {
+        self.stats.bytes as f64 / 1e6 / self.seconds()
+    }
+
+    pub(crate) fn operations_per_s(&self) -> f64 {
+        self.stats.service_time.count() as f64 / self.seconds()
+    }
+
+    /// Returns MB/s up to the last acknowledgement, if a final sync followed it.
+    pub(crate) fn burst_mb_per_s(&self) -> Option<f64> {
+        self.final_sync_time.map(|_| mb_per_s(self.stats.bytes, self.stats.elapsed()))
+    }
+
+    /// Returns the latency that users see: response times in an open loop, service times in a
+    /// closed loop.
+    pub(crate) fn user_visible_latency(&self) -> &Latency {
+        self.stats.response_time.as_ref().unwrap_or(&self.stats.service_time)
+    }
+
     /// Raises each raw rate to that of a faster baseline with the same guarantee. Some disks need the
     /// matched baseline's additional files and requests, and some are faster if they flush as they write.
     pub(crate) fn use_fastest_baselines(&mut self) {
-        if let Some(raw) = &mut self.baseline_metric_value {
-            *raw = raw.max(self.workload_matched_baseline_mb_per_s.unwrap_or(0.0));
+        let raise = |raw: &mut Option<f64>, other: Option<f64>| {
+            *raw = raw.map(|it| it.max(other.unwrap_or(0.0)))
+        };
+        let matched = self.workload_matched_baseline_mb_per_s;
+        if self.final_sync_time.is_none() {
+            return raise(&mut self.baseline_metric_value, matched);
         }
-        if let Some((_, raw)) = &mut self.synced_engine_and_baseline_mb_per_s {
-            *raw = raw.max(self.same_sync_rate_baseline.map_or(0.0, |it| it.raw_io_mb_per_s));
-        }
+        raise(&mut self.burst_baseline_mb_per_s, matched);
+        raise(
+            &mut self.baseline_metric_value,
+            self.same_sync_rate_baseline.map(|it| it.raw_io_mb_per_s),
+        );
     }
 }
 
 /// The result of a raw I/O baseline that syncs as often per byte as the engine did. The sync counts
-/// exclude the final sync. The `raw_io_` fields describe the baseline.
-#[derive(Debug, Clone, Copy, serde::Serialize)]
+/// exclude the final sync.
+#[derive(Debug, Clone, Copy, Serialize, JsonSchema)]
 pub(crate) struct SameSyncRateBaseline {
     /// The baseline's throughput, including the final sync.
     #[serde(rename = "ceiling_mb_per_s")]
@@ -163,170 +191,115 @@ pub(crate) struct SameSyncRateBaseline {
     pub(crate) capped: bool,
 }
 
-/// Append throughput including the final sync, as medians over the rounds.
-#[derive(Debug, serde::Serialize)]
-pub(crate) struct ThroughputWithFinalSync {
-    pub(crate) mb_per_s: f64,
-    #[serde(rename = "ceiling_mb_per_s")]
-    pub(crate) raw_io_mb_per_s: f64,
-    pub(crate) ratio: f64,
-    pub(crate) ratio_interval_95: Option<(f64, f64)>,
+impl SameSyncRateBaseline {
+    /// Combines the results of `rounds` into their median rate and total counts.
+    pub(crate) fn of(rounds: &[PhaseRound]) -> Option<SameSyncRateBaseline> {
+        let all = || rounds.iter().filter_map(|round| round.same_sync_rate_baseline);
+        Some(SameSyncRateBaseline {
+            raw_io_mb_per_s: median_over(rounds, |it| {
+                Some(it.same_sync_rate_baseline?.raw_io_mb_per_s)
+            })?,
+            raw_io_syncs: all().map(|it| it.raw_io_syncs).sum(),
+            raw_io_bytes: all().map(|it| it.raw_io_bytes).sum(),
+            engine_syncs: all().map(|it| it.engine_syncs).sum(),
+            engine_bytes: all().map(|it| it.engine_bytes).sum(),
+            capped: all().any(|it| it.capped),
+        })
+    }
 }
 
-/// A phase compared with the workload-matched baseline (raw I/O plus copying and checksums), as
-/// medians over the rounds.
-#[derive(Debug, serde::Serialize)]
-pub(crate) struct WorkloadMatchedBaselineComparison {
-    /// The baseline's throughput.
-    pub(crate) mb_per_s: f64,
-    pub(crate) ratio: f64,
-    pub(crate) ratio_interval_95: Option<(f64, f64)>,
+/// Returns the median of `value_of` over the rounds that have a value.
+pub(crate) fn median_over(
+    rounds: &[PhaseRound],
+    value_of: impl Fn(&PhaseRound) -> Option<f64>,
+) -> Option<f64> {
+    median(&Vec::from_iter(rounds.iter().filter_map(value_of)))
 }
 
 impl Phase {
-    /// Compares the engine with the workload-matched baseline (raw I/O plus copying and checksums).
-    /// `None` if no round measured that baseline.
-    pub(crate) fn compare_with_workload_matched_baseline(
-        &self,
-    ) -> Option<WorkloadMatchedBaselineComparison> {
-        let pair = |round: &PhaseRound| {
-            round
-                .workload_matched_baseline_mb_per_s
-                .map(|rate| (rate, round.engine_metric_value / rate))
-        };
-        let (rates, ratios): (Vec<_>, Vec<_>) = self.rounds.iter().filter_map(pair).unzip();
-        Some(WorkloadMatchedBaselineComparison {
-            mb_per_s: median(&rates)?,
-            ratio: median(&ratios)?,
-            ratio_interval_95: median_interval(&ratios),
-        })
-    }
-
-    pub(crate) fn throughput_with_final_sync(&self) -> Option<ThroughputWithFinalSync> {
-        let pairs =
-            self.rounds.iter().filter_map(|round| round.synced_engine_and_baseline_mb_per_s);
-        let (own, raw, ratios): (Vec<_>, Vec<_>, Vec<_>) =
-            pairs.map(|(own, raw)| (own, raw, own / raw)).collect();
-        Some(ThroughputWithFinalSync {
-            mb_per_s: median(&own)?,
-            raw_io_mb_per_s: median(&raw)?,
-            ratio: median(&ratios)?,
-            ratio_interval_95: median_interval(&ratios),
-        })
-    }
-
-    /// Combines the rounds' `SameSyncRateBaseline` results into their median rate and total counts.
-    pub(crate) fn same_sync_rate_baseline(&self) -> Option<SameSyncRateBaseline> {
-        let rounds = || self.rounds.iter().filter_map(|round| round.same_sync_rate_baseline);
-        let rates: Vec<_> = rounds().map(|round| round.raw_io_mb_per_s).collect();
-        Some(SameSyncRateBaseline {
-            raw_io_mb_per_s: median(&rates)?,
-            raw_io_syncs: rounds().map(|round| round.raw_io_syncs).sum(),
-            raw_io_bytes: rounds().map(|round| round.raw_io_bytes).sum(),
-            engine_syncs: rounds().map(|round| round.engine_syncs).sum(),
-            engine_bytes: rounds().map(|round| round.engine_bytes).sum(),
-            capped: rounds().any(|round| round.capped),
-        })
-    }
-
-    /// Returns the 95 % confidence interval for the ratio of the engine's rate to the rate of the
-    /// baseline that syncs equally often.
-    pub(crate) fn same_sync_rate_ratio_confidence_interval(&self) -> Option<(f64, f64)> {
-        let ratio = |round: &PhaseRound| {
-            Some(
-                round.synced_engine_and_baseline_mb_per_s?.0
-                    / round.same_sync_rate_baseline?.raw_io_mb_per_s,
-            )
-        };
-        median_interval(&self.rounds.iter().filter_map(ratio).collect::<Vec<_>>())
-    }
-
     /// Whether the average round is long enough to identify its bottleneck.
     pub(crate) fn is_long_enough_to_analyse(&self) -> bool {
         self.elapsed() > MEANINGFUL_PHASE_DURATION_MIN * self.rounds.len() as u32
     }
 
-    /// Returns the engine and baseline values of each round that has both.
-    pub(crate) fn engine_and_baseline_values(&self) -> Vec<(f64, f64)> {
-        self.rounds
-            .iter()
-            .filter_map(|round| Some((round.engine_metric_value, round.baseline_metric_value?)))
-            .collect()
+    /// Returns the engine's value of the metric in `rounds`: the median rate, or the p50 of all
+    /// times. Returns `None` if there are no rounds.
+    fn engine_value_in(&self, rounds: &[PhaseRound]) -> Option<f64> {
+        let p50_us = || {
+            let all = Latency::from_iter(rounds.iter().map(PhaseRound::user_visible_latency));
+            (all.count() > 0).then(|| all.percentile_us(50.0))
+        };
+        match self.metric {
+            PhaseMetric::MbPerS => median_over(rounds, |it| Some(it.mb_per_s())),
+            PhaseMetric::OperationsPerS => median_over(rounds, |it| Some(it.operations_per_s())),
+            PhaseMetric::MedianLatencyUs => p50_us(),
+            PhaseMetric::ElapsedMs => Some(p50_us()? / 1e3),
+        }
     }
 
-    /// Returns the median of the engine's values, or `None` if nothing was measured.
-    pub(crate) fn engine_median(&self) -> Option<f64> {
-        median(&self.rounds.iter().map(|round| round.engine_metric_value).collect::<Vec<_>>())
+    /// Returns the engine's value of the metric, or `None` if nothing was measured.
+    pub(crate) fn engine_value(&self) -> Option<f64> {
+        self.engine_value_in(&self.rounds)
     }
 
     /// Returns the median of the raw I/O baseline's values.
     pub(crate) fn baseline_median(&self) -> Option<f64> {
-        median(&self.engine_and_baseline_values().iter().map(|pair| pair.1).collect::<Vec<_>>())
+        median_over(&self.rounds, |round| round.baseline_metric_value)
     }
 
-    /// Returns the median of the per-round ratios of engine to baseline.
-    pub(crate) fn median_ratio_to_baseline(&self) -> Option<f64> {
-        median(&self.round_ratios_to_baseline())
+    /// Returns the engine's value divided by the baseline's.
+    pub(crate) fn ratio_to_baseline(&self) -> Option<f64> {
+        Some(self.engine_value()? / self.baseline_median()?)
     }
 
     /// Returns a confidence interval of at least 95 % for the ratio, or `None` with fewer than 6
     /// rounds.
     pub(crate) fn baseline_ratio_confidence_interval(&self) -> Option<(f64, f64)> {
-        median_interval(&self.round_ratios_to_baseline())
+        let ratio = |round: &[PhaseRound]| {
+            Some(self.engine_value_in(round)? / round[0].baseline_metric_value?)
+        };
+        median_interval(&Vec::from_iter(self.rounds.chunks(1).filter_map(ratio)))
     }
 
-    fn round_ratios_to_baseline(&self) -> Vec<f64> {
-        self.engine_and_baseline_values()
-            .iter()
-            .map(|(engine, baseline)| engine / baseline)
-            .collect()
+    /// The resources used in all rounds.
+    pub(crate) fn usage(&self) -> ResourceUsage {
+        ResourceUsage::merged(self.rounds.iter().map(|round| &round.resource_usage))
     }
 
     /// Bytes over all rounds.
     pub(crate) fn bytes(&self) -> u64 {
-        self.rounds.iter().map(|round| round.bytes).sum()
+        self.rounds.iter().map(|round| round.stats.bytes).sum()
     }
 
     /// Messages over all rounds.
     pub(crate) fn messages(&self) -> u64 {
-        self.rounds.iter().map(|round| round.messages).sum()
+        self.rounds.iter().map(|round| round.stats.messages).sum()
     }
 
-    /// Measured time over all rounds.
+    /// Measured time over all rounds, without final syncs.
     pub(crate) fn elapsed(&self) -> Duration {
-        self.rounds.iter().map(|round| round.elapsed).sum()
+        self.rounds.iter().map(|round| round.stats.elapsed()).sum()
     }
 
     /// Returns the journal's activity over all rounds, or `None` if there is no journal or the
     /// phase only reads.
     pub(crate) fn journal_usage(&self) -> Option<JournalUse> {
-        let used = ResourceUsage::merged(self.rounds.iter().map(|round| &round.resource_usage))?;
-        used.journal.filter(|_| !self.ack_level.is_empty())
+        self.usage().journal.filter(|_| !self.ack_level.is_empty())
     }
 
     /// Service times of all rounds, merged.
     pub(crate) fn service_time(&self) -> Latency {
-        merge_latencies(self.rounds.iter().map(|round| &round.service_time))
+        self.rounds.iter().map(|round| &round.stats.service_time).collect()
     }
 
-    /// Response times of all rounds, merged; None in a closed loop.
-    pub(crate) fn response_time(&self) -> Option<Latency> {
-        let rounds = self.rounds.iter().filter_map(|round| round.response_time.as_ref());
-        matches!(self.pacing, Pacing::OpenLoop { .. }).then(|| merge_latencies(rounds))
-    }
-
-    /// Returns the latency that users see: response times in an open loop, service times in a
-    /// closed loop.
+    /// The latencies that users see in all rounds, merged.
     pub(crate) fn user_visible_latency(&self) -> Latency {
-        self.response_time().unwrap_or_else(|| self.service_time())
+        self.rounds.iter().map(PhaseRound::user_visible_latency).collect()
     }
-}
 
-fn merge_latencies<'a>(all: impl Iterator<Item = &'a Latency>) -> Latency {
-    all.fold(Latency::default(), |mut merged, one| {
-        merged.merge(one);
-        merged
-    })
+    pub(crate) fn is_open_loop(&self) -> bool {
+        matches!(self.pacing, Pacing::OpenLoop { .. })
+    }
 }
 
 /// Bytes, messages and operations by completion time, in intervals of
@@ -427,37 +400,5 @@ mod tests {
                 (ms(200), ms(60), totals(40, 4, 1)),
             ]
         );
-    }
-
-    #[test]
-    fn the_ratio_to_the_baseline_omits_rounds_without_one() {
-        let round = |engine_value, baseline_value| PhaseRound {
-            start_time_in_run: Duration::ZERO,
-            elapsed: Duration::from_secs(1),
-            bytes: 0,
-            messages: 0,
-            service_time: Latency::default(),
-            response_time: None,
-            throughput_series: ThroughputSeries::new(Instant::now()),
-            latency_by_second: PerSecondLatencies::new(Instant::now()),
-            resource_usage: ResourceUsage::default(),
-            engine_metric_value: engine_value,
-            baseline_metric_value: baseline_value,
-            workload_matched_baseline_mb_per_s: None,
-            synced_engine_and_baseline_mb_per_s: None,
-            same_sync_rate_baseline: None,
-        };
-        let mut phase = Phase {
-            name: "durable",
-            operation_description: "",
-            ack_level: "durable",
-            pacing: Pacing::ClosedLoop { outstanding: 1 },
-            metric: PhaseMetric::MedianLatencyUs,
-            baseline_name: "",
-            rounds: vec![round(200.0, Some(100.0)), round(999.0, None)],
-        };
-        assert_eq!(phase.median_ratio_to_baseline(), Some(2.0));
-        phase.rounds.clear();
-        assert_eq!((phase.engine_median(), phase.median_ratio_to_baseline()), (None, None));
     }
 }

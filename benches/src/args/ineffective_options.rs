@@ -59,18 +59,15 @@ impl ExplicitOptions<'_> {
                 !run.has_step(RoundStep::Poll),
                 "no effect, because this preset has no poll phase; use another preset",
             ),
-            
             ("consumers", exceeds_partitions(args.consumers), idle),
             ("tail", exceeds_partitions(args.tail), idle),
             ("catch-up", exceeds_partitions(args.catch_up), idle),
-            
             (
                 "in-flight",
                 run.rate.is_some(),
                 "with --rate, the schedule decides how many appends are in flight, and this can \
                  only raise their limit; omit --rate for a closed loop",
             ),
-            
             (
                 "retention-size retention-time",
                 run.has_step(RoundStep::Startup),

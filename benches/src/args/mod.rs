@@ -18,6 +18,8 @@ mod units;
 mod verify;
 mod work_dir;
 
+use std::path::PathBuf;
+
 use clap::{Parser, Subcommand};
 use corelog_cli::completions::Shell;
 
@@ -35,7 +37,6 @@ pub(crate) use self::run::RunArgs;
 pub(crate) use self::units::RangeArg;
 pub(crate) use self::verify::VerifyArgs;
 pub(crate) use self::work_dir::WorkDirArgs;
-use crate::crash::ChildArgs;
 
 /// Benchmark Corelog against the raw I/O baseline of the same disk, in one run
 #[derive(Debug, Parser)]
@@ -68,7 +69,7 @@ pub(crate) enum Command {
     Verify(VerifyArgs),
     /// The process that `crash` and `run recovery` kill
     #[command(name = APPEND_UNTIL_KILLED_SUBCOMMAND, hide = true)]
-    AppendUntilKilled(ChildArgs),
+    AppendUntilKilled { data_dir: PathBuf },
     /// Compare two results and separate real changes from noise
     ///
     /// Exit status: 0 success; 1 a --fail-if condition holds; 2 usage error or a --fail-if metric

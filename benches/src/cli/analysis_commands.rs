@@ -19,7 +19,8 @@ use crate::compare::{self, FailIfResult, ResultSet};
 use crate::doctor;
 use crate::interrupt::Interrupt;
 use crate::output_file;
-use crate::report::{Detail, html, with_phase_summaries};
+use crate::report::upgrade::{upgrade_run, upgrade_series_point};
+use crate::report::{Detail, html};
 use crate::run_error::RunError;
 use crate::work_dir::WorkDir;
 
@@ -87,7 +88,7 @@ fn load_result_set(FileList(paths): &FileList) -> Result<ResultSet, String> {
 fn validate_run_result(path: &Path, json: Value) -> Result<Value, String> {
     let run = check_schema_version(path, json)?;
     match run["phases"].is_array() {
-        true => Ok(with_phase_summaries(run)),
+        true => Ok(upgrade_run(run)),
         false => Err(format!("{} is not a result of `run`: it has no phases", path.display())),
     }
 }
@@ -151,26 +152,23 @@ pub(crate) fn run_doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> 
     drop(progress);
     interrupt.check().map_err(RunError::from)?;
     match args.json {
-        true => print_json(&diagnosis.to_json())?,
+        true => print_json(&diagnosis)?,
         false => print_wrapped(|out| diagnosis.print(out))?,
     }
-    Ok(if diagnosis.is_machine_suitable() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::from(EXIT_CHECK_FAILED)
-    })
+    Ok(gate_status(!diagnosis.is_suitable, false))
 }
 
 /// Runs `corelog-bench report`, which renders a JSON result as an HTML page.
 pub(crate) fn write_html_report(args: &ReportArgs) -> Result<ExitCode, Box<dyn Error>> {
     let page = match parse_json_file(&args.result)? {
-        Value::Array(points) => {
+        Value::Array(mut points) => {
             let preset = html::multi_run_page::detect_preset(&points).ok_or_else(|| {
                 format!(
                     "{} contains no results of `run scale` or `run sweep`",
                     args.result.display()
                 )
             })?;
+            points.iter_mut().for_each(upgrade_series_point);
             html::multi_run_page::render_page(preset, &points)
         }
         json => html::render_page(&validate_run_result(&args.result, json)?),

@@ -31,13 +31,13 @@ use crate::crash;
 use crate::engine_adapter::engine::CorelogOpener;
 use crate::interrupt::{Interrupt, ShutdownWatchdogGuard};
 use crate::live_throughput::LiveCounters;
-use crate::machine::{BackgroundCpuLoad, Machine, Mount};
+use crate::machine::{Machine, Mount};
 use crate::progress::Progress;
 use crate::raw_io::{RawIo, RawIoError, Step, sweep};
-use crate::report::{Detail, Report, end_reason_name, warnings};
+use crate::report::{Detail, Report, warnings};
 use crate::run::kept_rounds::{KeptRoundRecord, VerifyResults};
 use crate::run::preset::Preset;
-use crate::run::series::SeriesRow;
+use crate::run::series::{SeriesPoint, SeriesRow};
 use crate::run::{self, RunEndReason, StepStart};
 use crate::run_error::RunError;
 use crate::work_dir::{WorkDir, WorkDirError};
@@ -67,8 +67,8 @@ pub fn main() -> ExitCode {
         Command::RawIo(args) => measure_baseline(&args, &given),
         Command::Crash(args) => run_crash_test(&args),
         Command::Verify(args) => verify_data_of_earlier_run(&args),
-        Command::AppendUntilKilled(args) => {
-            crash::append_until_killed(&args).map(|()| ExitCode::SUCCESS).map_err(Into::into)
+        Command::AppendUntilKilled { data_dir } => {
+            crash::append_until_killed(&data_dir).map(|()| ExitCode::SUCCESS)
         }
         Command::Compare(args) => analysis_commands::compare_run_results(&args),
         Command::Moved(args) => analysis_commands::compare_microbenchmarks(&args, &given),
@@ -113,10 +113,7 @@ fn run_engine_benchmark(
     // Declared first so that it outlives the working directory, whose removal on drop can be slow.
     let _slow_stop_guard = print_notice_on_slow_shutdown(&interrupt);
     let mut work_dir = acquire_work_dir(&args.work_dir)?;
-    let machine = Machine {
-        background_load: BackgroundCpuLoad::sample(),
-        ..Machine::detect(work_dir.path())
-    };
+    let machine = Machine::detect(work_dir.path()).with_background_load();
     let resize_notes = run::shrink_run_to_fit_disk(&mut settings, &work_dir, &interrupt)?;
     let progress = Progress::new("round", settings.rounds, args.work_dir.quiet);
     let live = LiveCounters::default();
@@ -176,10 +173,7 @@ fn run_benchmark_series<R: SeriesRow>(
 
     let _slow_stop_guard = print_notice_on_slow_shutdown(&interrupt);
     let mut work_dir = acquire_work_dir(&args.work_dir)?;
-    let machine = &Machine {
-        background_load: BackgroundCpuLoad::sample(),
-        ..Machine::detect(work_dir.path())
-    };
+    let machine = &Machine::detect(work_dir.path()).with_background_load();
     print_line(&format!("{}\n{}", machine.summary_line(), R::heading(&grid[0], detail)))?;
     let mut points = Vec::new();
     let mut run_all = || -> Result<RunEndReason, Box<dyn Error>> {
@@ -204,11 +198,8 @@ fn run_benchmark_series<R: SeriesRow>(
             let percentiles = Percentiles::default();
             let report =
                 Report { settings, machine, results: &outcome, started_at: started, percentiles };
-            let mut point = serde_json::to_value(row)?;
-            for (key, value) in report.metadata_json() {
-                point[key] = value;
-            }
-            points.push(point);
+            points
+                .push(serde_json::to_value(SeriesPoint { row, metadata: report.metadata_json() })?);
             if outcome.end_reason == RunEndReason::Interrupted {
                 return Ok(outcome.end_reason);
             }
@@ -219,7 +210,7 @@ fn run_benchmark_series<R: SeriesRow>(
     // Delay any error, so that the warnings about the rows already printed still appear.
     let end_reason = run_all();
     if let Ok(end_reason) = end_reason {
-        let series = json!({"ended": end_reason_name(end_reason), "planned_rows": grid.len()});
+        let series = json!({"ended": end_reason, "planned_rows": grid.len()});
         points.iter_mut().for_each(|point| point["series"] = series.clone());
     }
     let warnings = warnings::warnings_of_run_series(&points);
@@ -305,9 +296,9 @@ fn run_crash_test(args: &CrashArgs) -> Result<ExitCode, Box<dyn Error>> {
     drop(progress);
     let outcome = keep_files_on_mismatch(result, &mut work_dir)?;
     if !quiet {
-        print_wrapped(|out| outcome.print(&settings, out))?;
+        print_wrapped(|out| outcome.print(out))?;
     }
-    outputs.write_json(&outcome.to_json(&settings))?;
+    outputs.write_json(&outcome)?;
     report_kept_files(&work_dir);
     Ok(exit_status_for(outcome.end_reason))
 }
@@ -335,7 +326,7 @@ fn verify_data_of_earlier_run(args: &VerifyArgs) -> Result<ExitCode, Box<dyn Err
     let live = LiveCounters::default();
     let progress =
         Progress::new("round", kept.len() as u32, args.quiet).with_throughput_display(&live);
-    let mut checked = VerifyResults::empty();
+    let mut checked = VerifyResults::default();
     for (number, round) in (0..).zip(kept) {
         progress.begin_item(number);
         let stats = round.verify_kept_files(&work_dir, &interrupt, &live)?;
@@ -349,7 +340,7 @@ fn verify_data_of_earlier_run(args: &VerifyArgs) -> Result<ExitCode, Box<dyn Err
         }
     }
     drop(progress);
-    outputs.write_json(&checked.to_json())?;
+    outputs.write_json(&checked)?;
     Ok(exit_status_for(checked.end_reason))
 }
 
@@ -370,17 +361,18 @@ fn measure_baseline(
     let quiet = outputs.is_quiet();
     let progress =
         Progress::new("round", args.rounds, args.work_dir.quiet).with_throughput_display(&live);
-    let measured = sweep::measure(&raw_io, args, &mut |number| progress.begin_item(number));
+    let measured =
+        sweep::measure(&raw_io, args, machine, &mut |number| progress.begin_item(number));
     drop(progress);
     let sweep = measured?;
     match sweep.is_empty() {
         true => print_notice(NOTHING_MEASURED_NOTICE),
         false if quiet => {}
-        false => print_wrapped(|out| sweep.print(&machine, out))?,
+        false => print_wrapped(|out| sweep.print(out))?,
     }
-    outputs.write_json(&sweep.to_json(&machine))?;
+    outputs.write_json(&sweep)?;
     report_kept_files(&work_dir);
-    Ok(exit_status_for(sweep.end_reason))
+    Ok(exit_status_for(sweep.ended))
 }
 
 /// Returns the exit status for the way in which a run ended. Reports an interruption, even with

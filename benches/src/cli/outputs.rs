@@ -7,7 +7,8 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, fstat};
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::line_wrap::{WIDE, wrap};
 use crate::args::{OutputArgs, WorkDirArgs};
@@ -77,13 +78,13 @@ impl OutputDestinations {
     }
 
     /// Writes `value` to the `--json` destination, if there is one.
-    pub(crate) fn write_json(&self, value: &Value) -> Result<(), String> {
+    pub(crate) fn write_json(&self, value: &impl Serialize) -> Result<(), String> {
         let Some(path) = &self.json else { return Ok(()) };
         if self.writes_json_to_stdout() {
             return print_json(value)
                 .map_err(|error| format!("cannot write to standard output: {error}"));
         }
-        write(path, |out| writeln!(out, "{value:#}"))
+        write(path, |out| writeln!(out, "{:#}", json!(value)))
     }
 
     /// Writes the JSON and the HTML page of a series of runs.
@@ -92,7 +93,7 @@ impl OutputDestinations {
         preset: Preset,
         points: &[Value],
     ) -> Result<(), String> {
-        self.write_json(&serde_json::json!(points))?;
+        self.write_json(&points)?;
         let Some(path) = &self.html else { return Ok(()) };
         write(path, |out| {
             out.write_all(html::multi_run_page::render_page(preset, points).as_bytes())
@@ -134,8 +135,8 @@ pub(super) fn print_within(
     write_stdout(&wrap(&String::from_utf8_lossy(&text), columns))
 }
 
-pub(crate) fn print_json(value: &Value) -> io::Result<()> {
-    write_stdout(&format!("{value:#}\n"))
+pub(crate) fn print_json(value: &impl Serialize) -> io::Result<()> {
+    write_stdout(&format!("{:#}\n", json!(value)))
 }
 
 /// Writes `text` to standard output. A closed pipe or a terminal that has hung up is not an error.
@@ -191,12 +192,12 @@ pub(crate) fn check_schema_version(path: &Path, value: Value) -> Result<Value, S
         let name = preset.name();
         return Err(format!("{path} is a result of `run {name}`, which only `report` reads"));
     }
-    let schema = u64::from(crate::report::SCHEMA_VERSION);
+    let schema = u64::from(crate::report::RUN_SCHEMA_VERSION);
     match value["schema"].as_u64() {
-        Some(found) if found == schema => Ok(value),
+        Some(found) if (1..=schema).contains(&found) => Ok(value),
         Some(found) => Err(format!(
-            "{} has schema {found}, but this version reads schema {schema}; use the version that \
-             wrote it",
+            "{} has schema {found}, but this version reads at most schema {schema}; use the \
+             version that wrote it",
             path.display()
         )),
         None => {
@@ -237,13 +238,13 @@ mod tests {
     }
 
     #[test]
-    fn only_results_with_the_current_schema_are_accepted() {
+    fn only_results_with_a_known_schema_are_accepted() {
         let dir = crate::work_dir::tests::test_dir("outputs-read");
         let path = dir.path().join("result");
         for (text, word) in [
             ("{", "not valid JSON"),
             ("[]", "no schema"),
-            ("{\"schema\": 2}", "has schema 2"),
+            ("{\"schema\": 3}", "has schema 3"),
             ("{\"schema\": \"1\"}", "no schema"),
         ] {
             fs::write(&path, text).unwrap();

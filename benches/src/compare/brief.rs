@@ -4,43 +4,35 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use super::metrics::fraction_of_baseline_json_key;
+use super::metrics::{BURST_KEY, is_latency_phase};
 use super::{Comparison, MetricRow, NEGLIGIBLE_RELATIVE_CHANGE, Verdict};
 use crate::report::headline::{BURST_TITLE, has_meaningful_share, is_startup, phase_title};
-use crate::units::format_short_quantity;
+use crate::report::summary::ratio_key;
+use crate::table::format_table;
+use crate::units::{format_percent, format_short_quantity};
 
-const SYNCED_APPEND_KEY: &str = "append.with_sync.mb_per_s";
-const BURST_KEY: &str = "append.mb_per_s";
+/// Formats a value of a row.
+type Formatter = fn(&MetricRow, f64) -> String;
 
 /// A row of the default table.
 struct MainRow<'a> {
     title: &'a str,
-    /// The unit of a rate. Times and shares are formatted by their key.
-    rate_unit: Option<&'static str>,
-    metric: &'a MetricRow,
+    format: Formatter,
+    metric: MetricRow,
 }
 
 impl Comparison {
     pub(super) fn print_main_rows(&self, out: &mut dyn Write) -> io::Result<()> {
         let main: Vec<_> = self.phases().into_iter().flat_map(|it| self.main_rows(it)).collect();
-        writeln!(out, "\n{:<26} {:>13} {:>13} {:>9}  verdict", "", "A", "B", "change")?;
-        for MainRow { title, rate_unit, metric } in &main {
-            let [a, b] =
-                [metric.old_value, metric.new_value].map(|value| match (value, rate_unit) {
-                    (None, _) => "not run".to_owned(),
-                    (Some(value), Some(unit)) => format_short_quantity(value, unit),
-                    (Some(value), None) => metric.format(value),
-                });
-            let change = metric.format_change();
-            let verdict = metric.verdict.label();
-            writeln!(out, "{title:<26} {a:>13} {b:>13} {change:>9}  {verdict}")?;
-        }
-        writeln!(out)?;
+        let rows = main.iter().map(|MainRow { title, format, metric }| {
+            let [a, b] = metric.format_values(|value| format(metric, value));
+            [(*title).to_owned(), a, b, metric.format_change(), metric.verdict.label().to_owned()]
+        });
+        writeln!(out, "\n{}\n", format_table(["", "A", "B", "change", "verdict"], 1, rows))?;
         // A change of the raw I/O baseline is not one of the engine, and has its own warning.
         let others = self.rows.iter().filter(|row| {
             main.iter().all(|shown| shown.metric.key != row.key)
                 && !row.key.starts_with("ceiling.")
-                && self.is_row_shown(row, &[])
                 && !self.repeats_change_of_byte_rate(row)
         });
         let worse = others.clone().filter(|row| row.verdict == Verdict::Worse);
@@ -77,40 +69,52 @@ impl Comparison {
 
     fn main_rows<'a>(&'a self, phase: &'a str) -> Vec<MainRow<'a>> {
         let find = |key: &str| self.rows.iter().find(|row| row.key == key);
-        let row =
-            |title, rate_unit, key: &str| Some(MainRow { title, rate_unit, metric: find(key)? });
-        let own = |title, rate_unit, key: &str| row(title, rate_unit, &format!("{phase}.{key}"));
-        let has_sync = phase == "append"
-            && find(SYNCED_APPEND_KEY).is_some_and(|synced| {
-                synced.change_percent().is_some()
-                    || find(BURST_KEY).and_then(MetricRow::change_percent).is_none()
-            });
+        let own = |title, format, key: &str| {
+            Some(MainRow { title, format, metric: find(&format!("{phase}.{key}"))?.clone() })
+        };
+        let bytes: Formatter = |_, value| format_short_quantity(value, "MB/s");
+        let appends: Formatter = |_, value| format_short_quantity(value, "/s");
+        let time: Formatter = MetricRow::format;
+        // The oldest results lack the rate with the final sync.
+        let change = |key| find(key).and_then(MetricRow::change_percent);
+        let is_burst =
+            phase == "append" && change("append.mb_per_s").is_none() && change(BURST_KEY).is_some();
         let title = phase_title(phase);
         let figure = match phase {
-            "append" if has_sync => row(title, Some("MB/s"), SYNCED_APPEND_KEY),
-            "append" => row(BURST_TITLE, Some("MB/s"), BURST_KEY),
-            "durable_shared" | "durable_spread" => own(title, Some("/s"), "messages_per_s"),
-            _ if phase == "durable" || is_startup(phase) => own(title, None, "latency_us.p50"),
-            _ => own(title, Some("MB/s"), "mb_per_s"),
+            _ if is_burst => own(BURST_TITLE, bytes, "burst.mb_per_s"),
+            "durable_shared" | "durable_spread" => own(title, appends, "messages_per_s"),
+            _ if is_latency_phase(phase) => own(title, time, "latency_us.p50"),
+            _ => own(title, bytes, "mb_per_s"),
         };
         if figure.is_none() {
             return Vec::new();
         }
-        let share = match has_sync {
-            true => "append.summary.with_sync.share".to_owned(),
-            false => fraction_of_baseline_json_key(phase),
-        };
+        let share = find(&format!("ratio.{}", ratio_key(phase))).map(|ratio| MainRow {
+            title: "  of raw I/O",
+            format: |_, share| format_percent(share),
+            metric: ratio.as_share(),
+        });
         let rows = [
             figure,
-            row("  of raw I/O", None, &share).filter(|_| has_meaningful_share(phase)),
-            own("  p99", None, "latency_us.p99").filter(|_| !is_startup(phase)),
-            own("  slowest", None, "latency_us.max").filter(|_| phase == "append"),
+            share.filter(|_| has_meaningful_share(phase) && !is_burst),
+            own("  p99", time, "latency_us.p99").filter(|_| !is_startup(phase)),
+            own("  slowest", time, "latency_us.max").filter(|_| phase == "append"),
         ];
         rows.into_iter().flatten().collect()
     }
 }
 
 impl MetricRow {
+    /// Converts a ratio to the share that `run` prints, which is inverted for a time.
+    fn as_share(&self) -> MetricRow {
+        let share = |ratio: f64| if self.lower_is_better { ratio.recip() } else { ratio };
+        MetricRow {
+            old_value: self.old_value.map(share),
+            new_value: self.new_value.map(share),
+            ..self.clone()
+        }
+    }
+
     /// Whether the row has too few samples for a verdict, but a large change for the worse.
     fn looks_worse(&self) -> bool {
         let sign = if self.lower_is_better { 1.0 } else { -1.0 };
@@ -136,9 +140,6 @@ fn print_changes<'a>(
             "messages_per_s" => "messages/s",
             "latency_us.p999" => "p99.9",
             "usage.cpu_s_per_gb" => "CPU per GB",
-            "summary.raw.share" if phase == "append" => "burst's share of raw I/O",
-            "summary.raw.share" => "share of raw I/O",
-            "summary.equal_syncs.share" => "share of raw I/O that syncs as often",
             other => other.trim_start_matches("latency_us."),
         };
         by_phase.entry(phase).or_default().push(format!("{name} {}", row.format_change()));

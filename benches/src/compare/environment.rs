@@ -13,7 +13,7 @@ const IGNORED_VOLATILE_KEYS: [&str; 6] = [
 ];
 
 /// A machine property or setting that differs between the two sides.
-#[derive(Debug, Clone, PartialEq, serde::Serialize)]
+#[derive(Debug, Clone, PartialEq, serde::Serialize, schemars::JsonSchema)]
 pub(crate) struct EnvironmentDifference {
     pub(crate) key: String,
     pub(crate) a: Value,

@@ -2,11 +2,17 @@
 
 use std::str::FromStr;
 
-use super::metrics::KEY_SUBSTRINGS_OF_METRICS_WITH_FINAL_SYNC;
+use super::metrics::BURST_KEY;
 use super::{Comparison, MetricRow};
 
 /// The prefix of a condition that tests the second result's value instead of the change.
 const ABSOLUTE_LIMIT_PREFIX: &str = "value:";
+
+/// Keys of schema 1 that conditions may still use, each with the key of the same figure.
+const RENAMED_KEYS: [(&str, &str); 2] = [
+    ("append.with_sync.mb_per_s", "append.mb_per_s"),
+    ("append.summary.with_sync.share", "ratio.append"),
+];
 
 /// A `--fail-if` condition on a metric's change, such as `append.mb_per_s<-5%`, or on its value.
 #[derive(Debug, Clone, PartialEq)]
@@ -92,7 +98,11 @@ impl FromStr for FailIfCondition {
         };
         Ok(FailIfCondition {
             expression: text.to_owned(),
-            metric_key: key.to_owned(),
+            metric_key: RENAMED_KEYS
+                .iter()
+                .find(|it| it.0 == key)
+                .map_or(key, |it| it.1)
+                .to_owned(),
             operator,
             limit: limit_value,
             quantity,
@@ -101,7 +111,7 @@ impl FromStr for FailIfCondition {
 }
 
 /// The result of evaluating a condition for one metric.
-#[derive(Debug, Clone, PartialEq, serde::Serialize)]
+#[derive(Debug, Clone, PartialEq, serde::Serialize, schemars::JsonSchema)]
 pub(crate) struct FailIfResult {
     pub(crate) expression: String,
     pub(crate) key: String,
@@ -154,13 +164,8 @@ impl FailIfCondition {
         let short = key.replace(".latency_us.", ".");
         let ends =
             |key: &str| key == self.metric_key || key.ends_with(&format!(".{}", self.metric_key));
-        // Older result files lack the metrics whose timing includes the final sync, and a missing
-        // metric is an error. A short key such as `mb_per_s` therefore does not match those
-        // metrics: the condition must name them explicitly.
-        (ends(key) || ends(&short))
-            && KEY_SUBSTRINGS_OF_METRICS_WITH_FINAL_SYNC
-                .iter()
-                .all(|part| key.contains(part) == self.metric_key.contains(part))
+        // A short key such as `mb_per_s` means the printed rates, so a burst must be named.
+        (ends(key) || ends(&short)) && (key != BURST_KEY || self.metric_key.contains("burst"))
     }
 
     fn evaluate_row(&self, row: &MetricRow) -> Result<FailIfResult, FailIfError> {

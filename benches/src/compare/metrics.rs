@@ -3,15 +3,14 @@
 
 use serde_json::Value;
 
-use crate::stats::{fraction_of_baseline_speed, median};
+use crate::report::summary::{ratio_key, ratio_to_baseline};
+use crate::stats::median;
 
 /// The relative difference up to which two values count as equal apart from rounding.
 const ROUNDING_TOLERANCE: f64 = 1e-6;
 
-/// If a metric's timing includes the sync at the end of the append phase, its key contains one of
-/// these strings.
-pub(super) const KEY_SUBSTRINGS_OF_METRICS_WITH_FINAL_SYNC: [&str; 2] =
-    ["with_sync", "equal_syncs"];
+/// The append rate without the final sync.
+pub(super) const BURST_KEY: &str = "append.burst.mb_per_s";
 
 /// A metric to compare.
 #[derive(Debug, Clone)]
@@ -35,12 +34,9 @@ enum SampleSource {
     /// Each round's sample is stored under this JSON key. The run's value divides one total over
     /// all rounds by another, such as CPU time by bytes.
     QuotientOfTotals(&'static str),
-    /// The sample is the engine's value divided by the raw I/O baseline.
+    /// The sample is the engine's value divided by the raw I/O baseline. The run's value cannot be
+    /// derived from the samples.
     EngineToBaselineRatio,
-    /// The sample is the fraction of the raw I/O baseline's performance that the engine reached.
-    /// The two strings are the round's keys for the engine and the baseline. The run's value cannot
-    /// be derived from the samples.
-    FractionOfBaseline(&'static str, &'static str),
 }
 
 /// A metric's value and samples on one side of a comparison.
@@ -68,61 +64,35 @@ pub(super) fn metrics_in_either_result_set(a: &[Value], b: &[Value]) -> Vec<Metr
             }
         }
     }
-    let mut metrics = append_metrics_with_final_sync();
-    metrics.extend(names.iter().flat_map(|name| phase_metrics(name)));
+    let mut metrics = Vec::from_iter(names.iter().flat_map(|name| phase_metrics(name)));
     metrics.extend([
+        rate_metric(BURST_KEY, "append", "burst.mb_per_s"),
         baseline_metric("write_mb_per_s", "append", false),
         baseline_metric("read_mb_per_s", "poll", false),
         baseline_metric("sync_write_p50_us", "durable", true),
     ]);
-    metrics.extend(names.iter().map(|name| Metric {
-        key: fraction_of_baseline_json_key(name),
-        lower_is_better: false,
-        phase: (*name).to_owned(),
-        sample_source: SampleSource::FractionOfBaseline("engine", "ceiling"),
-    }));
+
     let has = |metric: &Metric, runs: &[Value]| runs.iter().any(|run| metric.value(run).is_some());
     metrics.retain(|metric| has(metric, a) || has(metric, b));
     metrics
 }
 
-/// Returns the key of the fraction of the raw I/O baseline that a phase reached.
-pub(super) fn fraction_of_baseline_json_key(phase: &str) -> String {
-    format!("{phase}.summary.raw.share")
-}
-
-fn append_metrics_with_final_sync() -> Vec<Metric> {
-    let metric = |key, sample_source| Metric {
-        key: format!("append.{key}"),
-        lower_is_better: false,
-        phase: "append".to_owned(),
-        sample_source,
-    };
-    let engine = "with_sync_mb_per_s";
-    vec![
-        metric("with_sync.mb_per_s", SampleSource::MedianOfRounds(engine)),
-        metric(
-            "summary.with_sync.share",
-            SampleSource::FractionOfBaseline(engine, "ceiling_with_sync_mb_per_s"),
-        ),
-        metric(
-            "summary.equal_syncs.share",
-            SampleSource::FractionOfBaseline(engine, "ceiling_equal_syncs_mb_per_s"),
-        ),
-    ]
-}
-
-fn is_latency_phase(phase: &str) -> bool {
+pub(super) fn is_latency_phase(phase: &str) -> bool {
     matches!(phase, "durable" | "open_clean" | "open_killed")
 }
 
+fn rate_metric(key: &str, phase: &str, key_in_round: &'static str) -> Metric {
+    let sample_source = SampleSource::MedianOfRounds(key_in_round);
+    Metric { key: key.to_owned(), lower_is_better: false, phase: phase.to_owned(), sample_source }
+}
+
 fn baseline_metric(key: &str, phase: &str, lower_is_better: bool) -> Metric {
-    Metric {
-        key: format!("ceiling.{key}"),
-        lower_is_better,
-        phase: phase.to_owned(),
-        sample_source: SampleSource::MedianOfRounds("ceiling"),
-    }
+    Metric { lower_is_better, ..rate_metric(&format!("ceiling.{key}"), phase, "ceiling") }
+}
+
+/// Returns the number at a path of keys that are joined with dots.
+fn number_at(json: &Value, path: &str) -> Option<f64> {
+    path.split('.').try_fold(json, |value, key| value.get(key))?.as_f64()
 }
 
 fn phase_metrics(name: &str) -> Vec<Metric> {
@@ -135,14 +105,11 @@ fn phase_metrics(name: &str) -> Vec<Metric> {
     let latency = |key: &'static str| {
         metric(format!("{name}.latency_us.{key}"), true, SampleSource::LatencyPercentile(key))
     };
-    let ratio = if name == "durable" { "durable_p50" } else { name };
+    let rate = |key| rate_metric(&format!("{name}.{key}"), name, key);
+    let ratio = ratio_key(name);
     vec![
-        metric(format!("{name}.mb_per_s"), false, SampleSource::MedianOfRounds("mb_per_s")),
-        metric(
-            format!("{name}.messages_per_s"),
-            false,
-            SampleSource::MedianOfRounds("messages_per_s"),
-        ),
+        rate("mb_per_s"),
+        rate("messages_per_s"),
         latency("p50"),
         latency("p90"),
         latency("p99"),
@@ -164,8 +131,7 @@ fn phase_metrics(name: &str) -> Vec<Metric> {
 impl Metric {
     /// Returns the metric's value in one run.
     fn value(&self, run: &Value) -> Option<f64> {
-        let value = self.key.split('.').try_fold(run, |value, key| value.get(key))?;
-        value.as_f64().filter(|value| value.is_finite())
+        number_at(run, &self.key)
     }
 
     /// Returns the metric's value and samples on one side. The samples are the runs' values if
@@ -203,17 +169,10 @@ impl Metric {
         let rounds = run[&self.phase]["rounds"].as_array().into_iter().flatten();
         let one = |round: &Value| match self.sample_source {
             SampleSource::MedianOfRounds(key) | SampleSource::QuotientOfTotals(key) => {
-                round[key].as_f64()
+                number_at(round, key)
             }
             SampleSource::LatencyPercentile(key) => round["latency_us"][key].as_f64(),
-            SampleSource::FractionOfBaseline(engine, raw) => Some(fraction_of_baseline_speed(
-                round[engine].as_f64()?,
-                round[raw].as_f64()?,
-                is_latency_phase(&self.phase),
-            )),
-            SampleSource::EngineToBaselineRatio => {
-                Some(round["engine"].as_f64()? / round["ceiling"].as_f64()?)
-            }
+            SampleSource::EngineToBaselineRatio => ratio_to_baseline(&run[&self.phase], round),
         };
         rounds.filter_map(one).filter(|value| value.is_finite()).collect()
     }
@@ -221,8 +180,8 @@ impl Metric {
     fn is_value_consistent_with_rounds(&self, rounds: &[f64], value: f64) -> bool {
         let is_near = |a: f64, b: f64| (a - b).abs() <= ROUNDING_TOLERANCE * a.abs().max(b.abs());
         match self.sample_source {
-            SampleSource::FractionOfBaseline(..) => true,
-            SampleSource::MedianOfRounds(_) | SampleSource::EngineToBaselineRatio => {
+            SampleSource::EngineToBaselineRatio => true,
+            SampleSource::MedianOfRounds(_) => {
                 median(rounds).is_some_and(|median| is_near(median, value))
             }
             SampleSource::LatencyPercentile(_) | SampleSource::QuotientOfTotals(_) => {

@@ -9,11 +9,15 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
 use super::environment::{self, EnvironmentDifference};
-use super::{NEGLIGIBLE_RELATIVE_CHANGE, Verdict, is_within_margin, verdict};
-use crate::report::SCHEMA_VERSION;
+use super::{
+    NEGLIGIBLE_RELATIVE_CHANGE, Verdict, VerdictJson, change_percent, is_within_margin, verdict,
+};
+use crate::report::schema::SchemaVersion;
 use crate::stats::ratio::estimate_ratio;
 use crate::stats::{median, widen_to_include};
 
@@ -70,9 +74,7 @@ pub(crate) fn compare_microbenchmark_results(
     let mut warnings = Vec::new();
     let of_a = collect_samples_by_row("A", a, &mut warnings)?;
     let of_b = collect_samples_by_row("B", b, &mut warnings)?;
-    let mut names: Vec<&String> = of_a.keys().chain(of_b.keys()).collect();
-    names.sort();
-    names.dedup();
+    let names = BTreeSet::from_iter(of_a.keys().chain(of_b.keys()));
     let row =
         |name: &String| compare_row(name, of_a.get(name), of_b.get(name), confidence, min_change);
     Ok(MicrobenchmarkComparison {
@@ -247,37 +249,56 @@ impl MicrobenchmarkComparison {
         )
     }
 
-    pub(crate) fn to_json(&self) -> Value {
-        let row = |row: &RowComparison| {
-            json!({
-                "row": row.name,
-                "a": row.old_median,
-                "b": row.new_median,
-                "change_of_medians_percent": row.ratio_of_medians().map(change_percent),
-                "change_percent": row.new_to_old_ratio.map(change_percent),
-                "interval_percent": row.ratio_confidence_interval.map(|(low, high)| [change_percent(low), change_percent(high)]),
-                "verdict": row.verdict.json_label(),
-                "noisy": row.verdict == Verdict::TooNoisy,
-            })
+    pub(crate) fn to_json(&self) -> MicrobenchmarkComparisonJson {
+        let row = |row: &RowComparison| RowJson {
+            row: row.name.clone(),
+            a: row.old_median,
+            b: row.new_median,
+            change_of_medians_percent: row.ratio_of_medians().map(change_percent),
+            change_percent: row.new_to_old_ratio.map(change_percent),
+            verdict: VerdictJson::new(row.verdict, row.ratio_confidence_interval),
         };
-        json!({
-            "schema": SCHEMA_VERSION,
-            "confidence": self.confidence_level,
-            "least_percent": self.min_relative_change * 100.0,
-            "worse": self.has_regression(),
-            "differences": self.environment_differences,
-            "rows": self.rows.iter().map(row).collect::<Vec<_>>(),
-        })
+        MicrobenchmarkComparisonJson {
+            schema: SchemaVersion,
+            confidence: self.confidence_level,
+            least_percent: self.min_relative_change * 100.0,
+            worse: self.has_regression(),
+            differences: self.environment_differences.clone(),
+            rows: self.rows.iter().map(row).collect(),
+        }
     }
 }
 
-fn change_percent(ratio: f64) -> f64 {
-    (ratio - 1.0) * 100.0
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct MicrobenchmarkComparisonJson {
+    schema: SchemaVersion<1>,
+    confidence: f64,
+    /// Smaller changes are ignored.
+    least_percent: f64,
+    /// Whether a row is worse or missing.
+    worse: bool,
+    differences: Vec<EnvironmentDifference>,
+    rows: Vec<RowJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RowJson {
+    row: String,
+    a: Option<f64>,
+    b: Option<f64>,
+    /// From a to b, as in the text.
+    change_of_medians_percent: Option<f64>,
+    /// The Hodges-Lehmann estimate.
+    change_percent: Option<f64>,
+    #[serde(flatten)]
+    verdict: VerdictJson,
 }
 
 #[cfg(test)]
 mod tests {
     use std::slice::from_ref;
+
+    use serde_json::json;
 
     use super::*;
 
@@ -308,7 +329,7 @@ mod tests {
             compare_microbenchmark_results(from_ref(a), from_ref(b), 0.99, 0.03).unwrap();
         let mut text = Vec::new();
         comparison.print(&mut text).unwrap();
-        assert_eq!(comparison.to_json()["worse"], comparison.has_regression());
+        assert_eq!(comparison.to_json().worse, comparison.has_regression());
         (comparison.has_regression(), String::from_utf8(text).unwrap())
     }
 

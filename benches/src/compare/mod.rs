@@ -15,9 +15,11 @@ mod text;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_cli::units::HumanBytes;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 
-use crate::report::SCHEMA_VERSION;
+use crate::report::schema::SchemaVersion;
 use crate::report::warnings::{is_interrupted, warnings_of_run};
 use crate::stats::ratio::estimate_ratio;
 use crate::stats::widen_to_include;
@@ -26,7 +28,7 @@ use crate::usage::STEADY_LAPS;
 
 pub(crate) use environment::EnvironmentDifference;
 pub(crate) use fail_if::{FailIfCondition, FailIfResult};
-pub(crate) use microbenchmarks::compare_microbenchmark_results;
+pub(crate) use microbenchmarks::{MicrobenchmarkComparisonJson, compare_microbenchmark_results};
 
 /// If both sides have at least this many runs, whole runs are the samples instead of rounds.
 const MIN_RUNS_FOR_PER_RUN_SAMPLES: usize = 4;
@@ -76,12 +78,6 @@ impl Verdict {
             Verdict::TooFewSamples => "not known",
         }
     }
-
-    /// Returns the label for JSON. The schema has no label for `TooNoisy`, so that verdict is
-    /// written as "not known", and the separate key `noisy` marks it.
-    fn json_label(self) -> &'static str {
-        if self == Verdict::TooNoisy { Verdict::TooFewSamples.label() } else { self.label() }
-    }
 }
 
 /// The comparison of one metric.
@@ -103,11 +99,16 @@ pub(crate) struct MetricRow {
 impl MetricRow {
     /// Formats a value of this row as the report of a run does.
     fn format(&self, value: f64) -> String {
-        match self.key.rsplit('.').next() {
-            Some("share") => format_percent(value),
+        match self.key.split_once('.') {
+            Some(("ratio", _)) if !self.lower_is_better => format_percent(value),
             _ if self.key.contains("_us") => format_time(value),
             _ => format_number(value),
         }
+    }
+
+    /// Formats the values of A and B.
+    fn format_values(&self, format: impl Fn(f64) -> String) -> [String; 2] {
+        [self.old_value, self.new_value].map(|value| value.map_or("not run".to_owned(), &format))
     }
 
     /// Formats the change in percent. Returns an empty string if it is unknown.
@@ -123,8 +124,12 @@ impl MetricRow {
 
     /// Returns the change from the old value to the new value, in percent.
     pub(crate) fn change_percent(&self) -> Option<f64> {
-        Some((self.new_to_old_ratio()? - 1.0) * 100.0)
+        self.new_to_old_ratio().map(change_percent)
     }
+}
+
+fn change_percent(ratio: f64) -> f64 {
+    (ratio - 1.0) * 100.0
 }
 
 /// The result of comparing side A with side B.
@@ -175,7 +180,7 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
     warnings.extend(round_size_warning(a, b));
     warnings.extend(baseline_method_warning(a, b).or_else(|| baseline_change_warning(&rows)));
     for side in [a, b] {
-        if side.runs.iter().any(|run| run["program"]["optimised"] == json!(false)) {
+        if side.runs.iter().any(|run| run["program"]["optimised"] == false) {
             warnings.push(format!(
                 "{} comes from an unoptimised build: use a release build",
                 side.joined_file_names()
@@ -316,34 +321,74 @@ fn baseline_change_warning(rows: &[MetricRow]) -> Option<String> {
     })
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ComparisonJson {
+    schema: SchemaVersion<1>,
+    a: String,
+    b: String,
+    confidence: f64,
+    #[schemars(extend("enum" = ["rounds", "runs"]))]
+    repeats: &'static str,
+    method: &'static str,
+    warnings: Vec<String>,
+    differences: Vec<EnvironmentDifference>,
+    rows: Vec<MetricRowJson>,
+    fail_if: Vec<FailIfResult>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct MetricRowJson {
+    key: String,
+    a: Option<f64>,
+    b: Option<f64>,
+    change_percent: Option<f64>,
+    #[serde(flatten)]
+    verdict: VerdictJson,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct VerdictJson {
+    /// The bounds of the change, with the document's confidence.
+    interval_percent: Option<[f64; 2]>,
+    #[schemars(extend("enum" = ["better", "worse", "no difference", "not known"]))]
+    verdict: &'static str,
+    /// Whether the verdict is "not known" because the interval is too wide.
+    noisy: bool,
+}
+
+impl VerdictJson {
+    fn new(verdict: Verdict, ratio_interval: Option<(f64, f64)>) -> VerdictJson {
+        let noisy = verdict == Verdict::TooNoisy;
+        VerdictJson {
+            interval_percent: ratio_interval.map(|(low, high)| [low, high].map(change_percent)),
+            verdict: if noisy { Verdict::TooFewSamples } else { verdict }.label(),
+            noisy,
+        }
+    }
+}
+
 impl Comparison {
     /// Returns the comparison as JSON, including the results of the `--fail-if` conditions.
-    pub(crate) fn to_json(&self, gates: &[FailIfResult]) -> Value {
-        let row = |row: &MetricRow| {
-            json!({
-                "key": row.key,
-                "a": row.old_value,
-                "b": row.new_value,
-                "change_percent": row.change_percent(),
-                "interval_percent": row
-                    .ratio_confidence_interval
-                    .map(|(low, high)| [(low - 1.0) * 100.0, (high - 1.0) * 100.0]),
-                "verdict": row.verdict.json_label(),
-                "noisy": row.verdict == Verdict::TooNoisy,
-            })
+    pub(crate) fn to_json(&self, gates: &[FailIfResult]) -> ComparisonJson {
+        let row = |row: &MetricRow| MetricRowJson {
+            key: row.key.clone(),
+            a: row.old_value,
+            b: row.new_value,
+            change_percent: row.change_percent(),
+            verdict: VerdictJson::new(row.verdict, row.ratio_confidence_interval),
         };
-        json!({
-            "schema": SCHEMA_VERSION,
-            "a": self.old_results_name,
-            "b": self.new_results_name,
-            "confidence": self.confidence_level,
-            "repeats": self.rounds_or_runs_label,
-            "method": "Hodges-Lehmann, unpaired, interval of the Mann-Whitney test",
-            "warnings": self.warnings,
-            "differences": self.environment_differences,
-            "rows": self.rows.iter().map(row).collect::<Vec<_>>(),
-            "fail_if": gates,
-        })
+        ComparisonJson {
+            schema: SchemaVersion,
+            a: self.old_results_name.clone(),
+            b: self.new_results_name.clone(),
+            confidence: self.confidence_level,
+            repeats: self.rounds_or_runs_label,
+            method: "Hodges-Lehmann, unpaired, interval of the Mann-Whitney test",
+            warnings: self.warnings.clone(),
+            differences: self.environment_differences.clone(),
+            rows: self.rows.iter().map(row).collect(),
+            fail_if: gates.to_vec(),
+        }
     }
 }
 

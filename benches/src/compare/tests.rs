@@ -2,9 +2,11 @@
 //! conditions work.
 
 use corelog_io::sim::Rng;
+use serde_json::json;
 
 use super::*;
 use crate::report::Detail;
+use crate::report::tests::assert_matches_file;
 
 /// Returns a result with these per-round append rates in MB/s and a raw I/O baseline of 2000.
 fn synthetic_run_result(rounds: &[f64], p99: &[f64]) -> Value {
@@ -14,12 +16,12 @@ fn synthetic_run_result(rounds: &[f64], p99: &[f64]) -> Value {
         .map(|(mb_per_s, p99)| {
             json!({"mb_per_s": mb_per_s, "messages_per_s": mb_per_s * 1000.0,
                    "latency_us": {"p50": p99 / 2.0, "p99": p99}, "cpu_s_per_gb": 0.5,
-                   "engine": mb_per_s, "ceiling": 2000.0})
+                   "ceiling": 2000.0})
         })
         .collect();
     let median = |values: &[f64]| crate::stats::median(values).unwrap();
     json!({
-        "schema": 1,
+        "schema": 2,
         "program": {"optimised": true},
         "ended": "complete",
         "machine": {"kernel": "6.18", "cgroup": {"cpus": "max"}, "free_bytes": 1},
@@ -33,6 +35,15 @@ fn synthetic_run_result(rounds: &[f64], p99: &[f64]) -> Value {
         "ceiling": {"write_mb_per_s": 2000.0},
         "ratio": {"append": median(rounds) / 2000.0},
     })
+}
+
+fn compare_runs(a: Value, b: Value) -> Comparison {
+    compare(&single_run_set("a", a), &single_run_set("b", b), 0.99)
+}
+
+/// Returns nine values that rise from `first` by 0.1 % each.
+fn steady_rounds(first: f64) -> Vec<f64> {
+    (0..9).map(|n| first * (1.0 + f64::from(n) / 1000.0)).collect()
 }
 
 fn single_run_set(name: &str, run: Value) -> ResultSet {
@@ -55,7 +66,7 @@ fn a_real_difference_is_reported_as_better_or_worse() {
         let mut draw = |middle| noisy_samples(&mut rng, 9, middle, 0.03);
         let a = synthetic_run_result(&draw(1800.0), &draw(500.0));
         let b = synthetic_run_result(&draw(1620.0), &draw(400.0));
-        let comparison = compare(&single_run_set("a", a), &single_run_set("b", b), 0.99);
+        let comparison = compare_runs(a, b);
         let throughput = find_row(&comparison, "append.mb_per_s");
         assert_eq!(throughput.verdict, Verdict::Worse, "{throughput:?}");
         assert!((throughput.change_percent().unwrap() + 10.0).abs() < 4.0, "{throughput:?}");
@@ -77,7 +88,7 @@ fn noise_is_rarely_reported_as_a_difference() {
         let mut draw = |middle| noisy_samples(&mut rng, 9, middle, 0.2);
         let a = synthetic_run_result(&draw(1800.0), &draw(500.0));
         let b = synthetic_run_result(&draw(1800.0), &draw(500.0));
-        let comparison = compare(&single_run_set("a", a), &single_run_set("b", b), 0.99);
+        let comparison = compare_runs(a, b);
         for row in &comparison.rows {
             rows += 1;
             false_positives += usize::from(matches!(row.verdict, Verdict::Better | Verdict::Worse));
@@ -96,8 +107,7 @@ fn fail_if_conditions_are_evaluated_even_with_too_few_rounds_for_a_confidence_in
     let few = |middle: f64| {
         synthetic_run_result(&[middle, middle * 1.01, middle * 0.99], &[5.0, 5.1, 4.9])
     };
-    let comparison =
-        compare(&single_run_set("a", few(1000.0)), &single_run_set("b", few(900.0)), 0.99);
+    let comparison = compare_runs(few(1000.0), few(900.0));
     assert_eq!(find_row(&comparison, "append.mb_per_s").verdict, Verdict::TooFewSamples);
     assert!(comparison.warnings.iter().any(|warning| warning.contains("too few rounds")));
     let evaluate =
@@ -115,9 +125,8 @@ fn fail_if_conditions_are_evaluated_even_with_too_few_rounds_for_a_confidence_in
 
 #[test]
 fn metrics_with_missing_or_inconsistent_round_samples_get_no_confidence_interval() {
-    let bare = |mb_per_s: f64| json!({"schema": 1, "append": {"mb_per_s": mb_per_s}});
-    let comparison =
-        compare(&single_run_set("a", bare(1000.0)), &single_run_set("b", bare(800.0)), 0.99);
+    let bare = |mb_per_s: f64| json!({"schema": 2, "append": {"mb_per_s": mb_per_s}});
+    let comparison = compare_runs(bare(1000.0), bare(800.0));
     assert_eq!(comparison.rows.len(), 1);
     assert_eq!(comparison.rows[0].change_percent().unwrap().round(), -20.0);
 
@@ -126,7 +135,7 @@ fn metrics_with_missing_or_inconsistent_round_samples_get_no_confidence_interval
     let mut b = a.clone();
     b["append"]["mb_per_s"] = json!(800.0);
     b["append"]["latency_us"]["p99"] = json!(2000.0);
-    let comparison = compare(&single_run_set("a", a), &single_run_set("b", b), 0.99);
+    let comparison = compare_runs(a, b);
     for key in ["append.mb_per_s", "append.latency_us.p99"] {
         assert_eq!(find_row(&comparison, key).ratio_confidence_interval, None, "{key}");
         assert!(comparison.warnings[0].contains(key), "{:?}", comparison.warnings);
@@ -189,7 +198,7 @@ fn environment_differences_are_reported_by_key() {
     b["machine"]["governor"] = json!("powersave");
     b["machine"]["free_bytes"] = json!(2);
     b["settings"]["partitions"] = json!(8);
-    let comparison = compare(&single_run_set("a", a.clone()), &single_run_set("b", b), 0.99);
+    let comparison = compare_runs(a.clone(), b);
     let keys: Vec<_> =
         comparison.environment_differences.iter().map(|one| one.key.as_str()).collect();
     assert_eq!(
@@ -201,22 +210,15 @@ fn environment_differences_are_reported_by_key() {
     let text = String::from_utf8(text).unwrap();
     assert!(text.contains("warning: the environments differ:\n"), "{text}");
     assert!(!text.contains('\u{1b}') && text.contains("A max, B 1.5\n"), "{text}");
-    assert!(
-        compare(&single_run_set("a", a.clone()), &single_run_set("b", a), 0.99)
-            .environment_differences
-            .is_empty()
-    );
+    assert!(compare_runs(a.clone(), a).environment_differences.is_empty());
 }
 
 #[test]
 fn valid_fail_if_conditions_are_evaluated_and_invalid_ones_are_rejected() {
     let comparison = {
-        let rounds = |middle: f64| -> Vec<f64> {
-            (0..9).map(|n| middle * (1.0 + f64::from(n) / 1000.0)).collect()
-        };
-        let a = synthetic_run_result(&rounds(1000.0), &rounds(100.0));
-        let b = synthetic_run_result(&rounds(900.0), &rounds(120.0));
-        compare(&single_run_set("a", a), &single_run_set("b", b), 0.99)
+        let a = synthetic_run_result(&steady_rounds(1000.0), &steady_rounds(100.0));
+        let b = synthetic_run_result(&steady_rounds(900.0), &steady_rounds(120.0));
+        compare_runs(a, b)
     };
     let holds = |text: &str| {
         let evaluated = text.parse::<FailIfCondition>().unwrap().evaluate(&comparison).unwrap();
@@ -249,11 +251,8 @@ fn valid_fail_if_conditions_are_evaluated_and_invalid_ones_are_rejected() {
             text.parse::<FailIfCondition>().unwrap().evaluate(&comparison).unwrap_err();
         assert!(gate_error.to_string().contains(word), "{text}: {gate_error}");
     }
-    let only_one = compare(
-        &single_run_set("a", synthetic_run_result(&[1.0], &[1.0])),
-        &single_run_set("b", json!({"schema": 1, "ratio": {}})),
-        0.99,
-    );
+    let only_one =
+        compare_runs(synthetic_run_result(&[1.0], &[1.0]), json!({"schema": 2, "ratio": {}}));
     let gate_error =
         "append.mb_per_s<-5%".parse::<FailIfCondition>().unwrap().evaluate(&only_one).unwrap_err();
     assert!(gate_error.to_string().contains("second result has no"), "{gate_error}");
@@ -261,19 +260,22 @@ fn valid_fail_if_conditions_are_evaluated_and_invalid_ones_are_rejected() {
 
 #[test]
 fn the_text_and_json_comparisons_agree() {
-    let rounds = |middle: f64| -> Vec<f64> {
-        (0..9).map(|n| middle * (1.0 + f64::from(n) / 1000.0)).collect()
-    };
-    let a = single_run_set("a.json", synthetic_run_result(&rounds(1000.0), &rounds(100.0)));
-    let b = single_run_set("b.json", synthetic_run_result(&rounds(900.0), &rounds(100.0)));
+    let a = single_run_set(
+        "a.json",
+        synthetic_run_result(&steady_rounds(1000.0), &steady_rounds(100.0)),
+    );
+    let b = single_run_set(
+        "b.json",
+        synthetic_run_result(&steady_rounds(900.0), &steady_rounds(100.0)),
+    );
     let comparison = compare(&a, &b, 0.99);
     let gate: FailIfCondition = "append.mb_per_s<-5%".parse().unwrap();
     let evaluated = gate.evaluate(&comparison).unwrap();
     let mut text = Vec::new();
     comparison.print(&evaluated, Detail::Full, &mut text).unwrap();
     let text = String::from_utf8(text).unwrap();
-    assert_eq!(text, include_str!("golden.txt"), "\n{text}");
-    let json = comparison.to_json(&evaluated);
+    assert_matches_file("src/compare/golden.txt", &text);
+    let json = json!(comparison.to_json(&evaluated));
     assert_eq!(json["rows"][0]["verdict"], "worse");
     assert_eq!(json["fail_if"][0]["holds"], true);
     assert_eq!(json["confidence"], 0.99);
@@ -282,7 +284,7 @@ fn the_text_and_json_comparisons_agree() {
 
 fn brief_text(a: Value, b: Value) -> String {
     let mut text = Vec::new();
-    let comparison = compare(&single_run_set("a", a), &single_run_set("b", b), 0.99);
+    let comparison = compare_runs(a, b);
     comparison.print(&[], Detail::Brief, &mut text).unwrap();
     String::from_utf8(text).unwrap()
 }
@@ -327,7 +329,7 @@ fn phases_with_invalid_names_are_ignored() {
     run["phases"] = json!(["append", "\u{1b}[2J", "a.b", "", "tail"]);
     run["tail"] = json!({"mb_per_s": 3.0});
     run["\u{1b}[2J"] = json!({"mb_per_s": 3.0});
-    let comparison = compare(&single_run_set("a", run.clone()), &single_run_set("b", run), 0.99);
+    let comparison = compare_runs(run.clone(), run);
     assert!(comparison.rows.iter().any(|row| row.key == "tail.mb_per_s"));
     assert!(comparison.rows.iter().all(|row| !row.key.contains('\u{1b}')));
 }

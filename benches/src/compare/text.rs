@@ -4,9 +4,9 @@ use std::io::{self, Write};
 
 use serde_json::Value;
 
-use super::metrics::fraction_of_baseline_json_key;
-use super::{Comparison, FailIfResult, MetricRow};
+use super::{Comparison, FailIfResult, change_percent};
 use crate::report::Detail;
+use crate::table::format_table;
 
 /// The maximum number of environment differences that are listed. The rest are only counted.
 const ENVIRONMENT_DIFFERENCES_SHOWN_MAX: usize = 12;
@@ -15,8 +15,8 @@ const ENVIRONMENT_DIFFERENCES_SHOWN_MAX: usize = 12;
 /// warning, so only the full output lists them.
 const RUN_LENGTH_KEYS: [&str; 2] = ["settings.rounds", "settings.total_bytes"];
 
-const UNSYNCED_RATES_NOTE: &str =
-    "Only `with_sync` and `equal_syncs` include the final sync. Other append rates are bursts.";
+const RATIO_NOTE: &str =
+    "A `ratio` is engine / baseline. Only a `burst` omits the final sync of appends.";
 
 impl Comparison {
     /// Prints the table, the warnings, and the results of the `--fail-if` conditions.
@@ -41,7 +41,7 @@ impl Comparison {
                     self.rounds_or_runs_label
                 )?;
                 self.print_warnings(detail, out)?;
-                self.print_all_rows(gates, out)?;
+                self.print_all_rows(out)?;
             }
         }
         for gate in gates {
@@ -80,51 +80,17 @@ impl Comparison {
         Ok(())
     }
 
-    fn print_all_rows(&self, gates: &[FailIfResult], out: &mut dyn Write) -> io::Result<()> {
-        let width = self.rows.iter().map(|row| row.key.len()).max().unwrap_or(0);
-        writeln!(
-            out,
-            "\n{:<width$} {:>13} {:>13} {:>10}   {:<20} verdict",
-            "", "A", "B", "change", "interval"
-        )?;
-        let shown = || self.rows.iter().filter(|row| self.is_row_shown(row, gates));
-        for row in shown() {
-            print_row(out, row, width)?;
-        }
-        if shown().any(|row| row.key == "append.mb_per_s") {
-            writeln!(out, "{UNSYNCED_RATES_NOTE}")?;
-        }
-        if shown().any(|row| row.key.starts_with("ratio.")) {
-            writeln!(out, "A `ratio` is the median of each round's engine / baseline.")?;
-        }
-        Ok(())
+    fn print_all_rows(&self, out: &mut dyn Write) -> io::Result<()> {
+        let rows = self.rows.iter().map(|row| {
+            let [a, b] = row.format_values(|value| row.format(value));
+            let interval = row.ratio_confidence_interval.map_or(String::new(), |(low, high)| {
+                format!("{:+.1} % to {:+.1} %", change_percent(low), change_percent(high))
+            });
+            [row.key.clone(), a, b, row.format_change(), interval, row.verdict.label().to_owned()]
+        });
+        let table = format_table(["", "A", "B", "change", "interval", "verdict"], 2, rows);
+        writeln!(out, "\n{table}\n{RATIO_NOTE}")
     }
-
-    /// Whether to print `row`. A phase's `ratio` row and its `share` row both compare the engine
-    /// with the raw I/O baseline. If both exist, the `ratio` row is hidden, unless a `--fail-if`
-    /// condition refers to it.
-    pub(super) fn is_row_shown(&self, row: &MetricRow, gates: &[FailIfResult]) -> bool {
-        let Some(phase) = row.key.strip_prefix("ratio.") else { return true };
-        let share = fraction_of_baseline_json_key(phase.trim_end_matches("_p50"));
-        gates.iter().any(|gate| gate.key == row.key) || self.rows.iter().all(|row| row.key != share)
-    }
-}
-
-fn print_row(out: &mut dyn Write, row: &MetricRow, width: usize) -> io::Result<()> {
-    let format_value =
-        |value: Option<f64>| value.map_or("not run".to_owned(), |value| row.format(value));
-    let change = row.format_change();
-    let interval = row.ratio_confidence_interval.map_or(String::new(), |(low, high)| {
-        format!("{:+.1} % to {:+.1} %", (low - 1.0) * 100.0, (high - 1.0) * 100.0)
-    });
-    writeln!(
-        out,
-        "{:<width$} {:>13} {:>13} {change:>10}   {interval:<20} {}",
-        row.key,
-        format_value(row.old_value),
-        format_value(row.new_value),
-        row.verdict.label()
-    )
 }
 
 /// Formats a JSON value on one line, without control characters.

@@ -13,6 +13,7 @@ use std::ops::Range;
 
 use corelog_format::{BatchHeader, BuildError, FRAME_HEADER_LEN};
 use corelog_io::sim::Rng;
+use serde::{Deserialize, Serialize};
 
 pub use self::batch_buffer_pool::Outbox;
 use self::template::BatchTemplate;
@@ -31,7 +32,7 @@ const RANDOM_SIZE_TEMPLATE_COUNT: usize = 64;
 const TEMPLATE_BYTES_LIMIT: usize = 64 << 20;
 
 /// How many messages a batch has and how large they are. Ranges are half-open and not empty.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sizes {
     /// The number of messages per batch, at least 1.
     pub messages: Range<u32>,

@@ -16,6 +16,8 @@ use std::path::Path;
 use std::time::Instant;
 
 use corelog_io::sim::Rng;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::content::{Content, random_in_range};
 use crate::engine_adapter::engine::CorelogOpener;
@@ -25,31 +27,50 @@ use crate::latency::Latency;
 use crate::live_throughput::LiveCounters;
 use crate::phases::RoundContext;
 use crate::phases::plan::SentBatchCounts;
+use crate::report::ProgramJson;
+use crate::report::schema::SchemaVersion;
 use crate::run::kept_rounds::KeptRoundRecord;
 use crate::run::{RunEndReason, Settings};
 use crate::run_error::RunError;
 use crate::work_dir::WorkDir;
 
-pub(crate) use self::child::{ChildArgs, append_until_killed};
+pub(crate) use self::child::append_until_killed;
 pub(crate) use self::verification::verify_recovered_data;
-pub(crate) use self::writer_process::{KilledProcess, WriterProcess};
+pub(crate) use self::writer_process::WriterProcess;
 
 /// The totals of a crash test.
-#[derive(Debug)]
+#[derive(Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct CrashTestResults {
+    schema: SchemaVersion<1>,
+    program: ProgramJson,
+    /// The acknowledgement level.
+    answered_when: &'static str,
+    /// A missing batch ends the command with exit status 1 and without a result.
+    #[schemars(extend("const" = 0))]
+    missing_batches: u64,
+    journal: bool,
+    /// Per shard. Null selects the default.
+    journal_bytes: Option<usize>,
     /// The number of processes that were killed and whose data was verified.
+    #[serde(rename = "killed")]
     pub(crate) killed_processes: u32,
     /// The number of acknowledged batches, over all processes.
+    #[serde(rename = "answered_batches")]
     pub(crate) acked_batches: u64,
     /// The number of batches that survived without having been acknowledged, which is allowed.
+    #[serde(rename = "unanswered_batches_found")]
     pub(crate) unacked_surviving_batches: u64,
     /// The number of batches that were copied from journals to segments after the kills.
     pub(crate) replayed_batches: u64,
     /// The total number of messages, and of bytes, that were read back and verified.
+    #[serde(rename = "checked_messages")]
     pub(crate) verified_messages: u64,
+    #[serde(rename = "checked_bytes")]
     pub(crate) verified_bytes: u64,
     /// The time taken to open the engine after each kill.
+    #[serde(rename = "opening_us")]
     pub(crate) recovery_latency: Latency,
+    #[serde(rename = "ended")]
     pub(crate) end_reason: RunEndReason,
 }
 
@@ -73,14 +94,10 @@ pub(crate) fn run_kill_and_verify_cycles(
     let requirements =
         settings.engine_requirements(&content, usize::from(settings.in_flight_per_producer));
     let mut outcome = CrashTestResults {
-        killed_processes: 0,
-        acked_batches: 0,
-        unacked_surviving_batches: 0,
-        replayed_batches: 0,
-        verified_messages: 0,
-        verified_bytes: 0,
-        recovery_latency: Latency::default(),
-        end_reason: RunEndReason::Complete,
+        answered_when: settings.ack.name(),
+        journal: settings.journal.is_some(),
+        journal_bytes: settings.journal.and_then(|journal| journal.capacity_bytes),
+        ..CrashTestResults::default()
     };
     // Open the engine once to create the topics, which the child expects to exist.
     match open_engine(&dir, requirements.clone(), interrupt) {
@@ -122,10 +139,7 @@ pub(crate) fn run_kill_and_verify_cycles(
     // Save the batch counts for a later `corelog-bench verify` only after a complete test. After an
     // interruption, the files hold batches that `sent` does not count.
     if work_dir.keeps() && outcome.end_reason == RunEndReason::Complete {
-        let seed = settings.seed;
-        let sizes = settings.batch_sizes.clone();
-        KeptRoundRecord { round: 0, seed, batch_sizes: sizes, has_retention: false, sent }
-            .save(work_dir)?;
+        KeptRoundRecord::new(settings, 0, sent).save(work_dir)?;
     }
     Ok(outcome)
 }
@@ -139,7 +153,7 @@ fn kill_and_verify(
     sent: &SentBatchCounts,
     outcome: &mut CrashTestResults,
 ) -> Result<SentBatchCounts, RunError> {
-    let KilledProcess { acked_batches: acked } = writer.run_and_kill(sent, context.interrupt)?;
+    let acked = writer.run_and_kill(sent, context.interrupt)?;
     let start = Instant::now();
     let requirements = EngineRequirements { allows_crash_recovery: true, ..requirements.clone() };
     let engine = open_engine(writer.data_dir, requirements, context.interrupt)?;

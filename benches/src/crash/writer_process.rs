@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::child::{ACK_RECORD_LEN, ChildArgs, write_sent_batch_counts};
+use super::child::{ACK_RECORD_LEN, ChildTask};
 use crate::args::APPEND_UNTIL_KILLED_SUBCOMMAND;
 use crate::interrupt::{Interrupt, Interrupted};
 use crate::phases::plan::SentBatchCounts;
@@ -32,27 +32,21 @@ pub(crate) struct WriterProcess<'a> {
     pub(crate) kill_after_acks: u64,
 }
 
-/// The acknowledgements received from a killed process.
-#[derive(Debug)]
-pub(crate) struct KilledProcess {
-    /// The counts of previously stored batches plus the batches acknowledged to this process.
-    pub(crate) acked_batches: SentBatchCounts,
-}
-
 impl WriterProcess<'_> {
-    /// Starts the process, which continues after the batches in `sent`, and kills it.
+    /// Starts the process, which continues after the batches in `sent`, and kills it. Returns
+    /// `sent` plus the batches that were acknowledged to the process.
     pub(crate) fn run_and_kill(
         &self,
         sent: &SentBatchCounts,
         interrupt: &Interrupt,
-    ) -> Result<KilledProcess, RunError> {
+    ) -> Result<SentBatchCounts, RunError> {
         let failed = |source: io::Error| RunError::Engine {
             operation: "running the writer process".to_owned(),
             source: source.into(),
         };
         let mut child = Command::new(env::current_exe().map_err(failed)?)
             .arg(APPEND_UNTIL_KILLED_SUBCOMMAND)
-            .args(self.args().to_command_line())
+            .arg(self.data_dir)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             // A separate process group, so that Ctrl-C reaches only the parent, which then kills
@@ -60,13 +54,14 @@ impl WriterProcess<'_> {
             .process_group(0)
             .spawn()
             .map_err(failed)?;
-        let mut stdin = child.stdin.take().expect("piped");
+        let stdin = child.stdin.take().expect("piped");
         let mut stdout = child.stdout.take().expect("piped");
-        let counts_written = write_sent_batch_counts(sent, self.settings.partitions, &mut stdin);
+        let task_written = serde_json::to_writer(io::BufWriter::new(stdin), &self.task(sent))
+            .map_err(io::Error::from);
         let ack_count = AtomicU64::new(0);
         let (exit, acked) = thread::scope(|scope| {
             let listener = scope.spawn(|| read_acks(&mut stdout, sent.clone(), &ack_count));
-            let exit = counts_written
+            let exit = task_written
                 .and_then(|()| self.wait_for_acks_and_kill(&mut child, &ack_count, interrupt));
             // Always kill the child, because the listener runs until the pipe is closed.
             let _ = child.kill();
@@ -74,7 +69,7 @@ impl WriterProcess<'_> {
             (exit, listener.join().expect("the listener panicked"))
         });
         match exit.map_err(failed)? {
-            ChildExit::Killed => Ok(KilledProcess { acked_batches: acked.map_err(failed)? }),
+            ChildExit::Killed => acked.map_err(failed),
             ChildExit::Interrupted => Err(Interrupted.into()),
             ChildExit::ExitedEarly(status) => {
                 Err(failed(io::Error::other(format!("it exited before it was killed: {status}"))))
@@ -103,35 +98,19 @@ impl WriterProcess<'_> {
         }
     }
 
-    fn args(&self) -> ChildArgs {
-        let Settings {
-            runtime,
-            shards,
-            partitions,
-            producers,
-            in_flight_per_producer: in_flight,
-            ack,
-            seed,
-            ..
-        } = *self.settings;
-        let sizes = &self.settings.batch_sizes;
-        ChildArgs {
-            data: self.data_dir.to_owned(),
+    fn task(&self, sent: &SentBatchCounts) -> ChildTask {
+        let Settings { seed, shards, ack, journal, .. } = *self.settings;
+        ChildTask {
             seed,
             round: self.round,
             batches: self.batches_to_send,
             shards,
-            partitions,
-            producers,
-            in_flight,
-            messages_from: sizes.messages.start,
-            messages_to: sizes.messages.end,
-            payload_from: sizes.payload.start,
-            payload_to: sizes.payload.end,
+            in_flight: self.settings.in_flight_per_producer,
+            batch_sizes: self.settings.batch_sizes.clone(),
             ack,
-            runtime,
-            journal: self.settings.journal.is_some(),
-            journal_bytes: self.settings.journal.and_then(|journal| journal.capacity_bytes),
+            runtime: self.settings.runtime.to_string(),
+            journal,
+            sent: sent.clone(),
         }
     }
 }

@@ -10,11 +10,12 @@ mod disk_probe;
 use std::io::{self, Write};
 use std::path::Path;
 
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::interrupt::Interrupt;
-use crate::machine::{BackgroundCpuLoad, Machine};
-use crate::report::SCHEMA_VERSION;
+use crate::machine::Machine;
+use crate::report::schema::SchemaVersion;
 use crate::work_dir::WorkDir;
 
 use checks::run_checks;
@@ -29,15 +30,19 @@ pub(crate) struct SystemFacts {
 }
 
 /// The status of one check.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) enum CheckStatus {
     /// No problem was found.
+    #[serde(rename = "ok")]
     Pass,
     /// The kernel does not report the information, or the test was not run.
+    #[serde(rename = "unknown")]
     Unknown,
     /// The engine works, but measurements or throughput suffer.
+    #[serde(rename = "poor")]
     Warning,
     /// The engine cannot work under this condition.
+    #[serde(rename = "unfit")]
     Fail,
 }
 
@@ -53,20 +58,26 @@ impl CheckStatus {
 }
 
 /// The result of one check.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct CheckResult {
     pub(crate) name: &'static str,
+    #[serde(rename = "standing")]
     pub(crate) status: CheckStatus,
     /// A description of what the check observed.
+    #[serde(rename = "found")]
     pub(crate) finding: String,
     /// The recommended action, if any.
     pub(crate) advice: Option<String>,
 }
 
 /// The results of all checks.
-#[derive(Debug)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Diagnosis {
+    schema: SchemaVersion<1>,
     dir: String,
+    /// False if any check found a problem that prevents the engine from working.
+    #[serde(rename = "fit")]
+    pub(crate) is_suitable: bool,
     checks: Vec<CheckResult>,
     machine: Machine,
 }
@@ -74,21 +85,18 @@ pub(crate) struct Diagnosis {
 /// Examines the machine, and tests the disk of `dir` in `work_dir`, a temporary directory inside
 /// it.
 pub(crate) fn diagnose_machine(dir: &Path, work_dir: &WorkDir, interrupt: &Interrupt) -> Diagnosis {
-    let machine = Machine {
-        background_load: BackgroundCpuLoad::sample(),
-        ..Machine::detect(work_dir.path())
-    };
+    let machine = Machine::detect(work_dir.path()).with_background_load();
     let trial = DiskProbeResults::run(work_dir, interrupt);
     let facts =
         SystemFacts { machine, disk_probe: trial, lacks_fallocate: work_dir.lacks_fallocate() };
-    let checks = run_checks(&facts);
-    Diagnosis { dir: dir.display().to_string(), checks, machine: facts.machine }
+    Diagnosis::new(dir.display().to_string(), facts)
 }
 
 impl Diagnosis {
-    /// Returns false if any check found a problem that prevents the engine from working.
-    pub(crate) fn is_machine_suitable(&self) -> bool {
-        self.checks.iter().all(|check| check.status != CheckStatus::Fail)
+    fn new(dir: String, facts: SystemFacts) -> Diagnosis {
+        let checks = run_checks(&facts);
+        let is_suitable = checks.iter().all(|check| check.status != CheckStatus::Fail);
+        Diagnosis { schema: SchemaVersion, dir, is_suitable, checks, machine: facts.machine }
     }
 
     /// Prints one line per check, each followed by its advice, and then the verdict.
@@ -108,24 +116,6 @@ impl Diagnosis {
             (unfit, _) => format!("NOT suitable: {unfit} of {} checks failed", self.checks.len()),
         };
         writeln!(out, "\n{} is {verdict}.", self.dir)
-    }
-
-    pub(crate) fn to_json(&self) -> Value {
-        let check = |check: &CheckResult| {
-            json!({
-                "name": check.name,
-                "standing": check.status.label().to_lowercase(),
-                "found": check.finding,
-                "advice": check.advice,
-            })
-        };
-        json!({
-            "schema": SCHEMA_VERSION,
-            "dir": self.dir,
-            "fit": self.is_machine_suitable(),
-            "checks": self.checks.iter().map(check).collect::<Vec<_>>(),
-            "machine": self.machine.to_json(),
-        })
     }
 }
 

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
+
 use super::disk_probe::RawIoResult;
 use super::*;
 use crate::machine::{
-    Cgroup, Cpu, Device, DirectIoAlignment, DiskSpace, Limit, Memory, Mount, UringSupport,
+    BackgroundCpuLoad, Cgroup, Cpu, Device, DirectIoAlignment, DiskSpace, Limit, Memory, Mount,
+    UringSupport,
 };
 use crate::raw_io::UringCapabilities;
 
@@ -210,12 +213,8 @@ fn each_simulated_machine_problem_is_reported_only_by_the_corresponding_check() 
             let may = [CheckStatus::Pass, CheckStatus::Unknown].contains(&other.status);
             assert!(may, "case {number}: {other:?}");
         }
-        let diagnosis = Diagnosis {
-            dir: "here".into(),
-            checks: run_checks(&facts),
-            machine: facts.machine.clone(),
-        };
-        assert_eq!(diagnosis.is_machine_suitable(), status != CheckStatus::Fail, "case {number}");
+        let diagnosis = Diagnosis::new("here".into(), facts);
+        assert_eq!(diagnosis.is_suitable, status != CheckStatus::Fail, "case {number}");
     }
 }
 
@@ -259,8 +258,7 @@ fn the_text_and_json_diagnoses_agree() {
     let mut facts = suitable_machine();
     space_mut(&mut facts).available_bytes = 1 << 20;
     facts.machine.memory.open_files_limit = finite_limit(1024);
-    let checks = run_checks(&facts);
-    let diagnosis = Diagnosis { dir: "/data".into(), checks, machine: facts.machine };
+    let diagnosis = Diagnosis::new("/data".into(), facts);
     let mut text = Vec::new();
     diagnosis.print(&mut text).unwrap();
     let text = String::from_utf8(text).unwrap();
@@ -269,7 +267,7 @@ fn the_text_and_json_diagnoses_agree() {
     assert!(text.ends_with("/data is NOT suitable: 1 of 20 checks failed.\n"), "{text}");
     assert!(text.lines().count() <= 24, "more than one screen:\n{text}");
 
-    let json = diagnosis.to_json();
+    let json = json!(diagnosis);
     assert_eq!((&json["schema"], &json["fit"]), (&json!(1), &json!(false)));
     let find = |name: &str| {
         let all = json["checks"].as_array().unwrap();

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog::machine::Runtime;
+use serde::{Deserialize, Serialize};
 
 use crate::interrupt::Interrupt;
 use crate::usage::JournalUse;
@@ -53,7 +54,7 @@ pub(crate) struct EngineRequirements {
 }
 
 /// The stage at which an append is acknowledged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 pub(crate) enum Ack {
     /// Buffered in memory, with its offset assigned
     Appended,
@@ -92,7 +93,7 @@ impl TopicStorageOptions {
 }
 
 /// The options of each shard's journal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JournalOptions {
     /// The journal's size. None selects the engine's default.
     pub(crate) capacity_bytes: Option<usize>,

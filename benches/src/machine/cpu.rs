@@ -4,39 +4,42 @@ use std::fs;
 use std::path::Path;
 use std::thread;
 
-use serde_json::{Map, Value, json};
+use procfs::{CpuInfo, Current, Meminfo};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::kernel_files::{
-    Limit, field_value, limit_json, parse_bracketed_option, parse_kib_as_bytes, read_number,
-    read_trimmed,
-};
+use super::kernel_files::{Limit, parse_bracketed_option, read_number, read_trimmed};
 
 /// The processors and their frequency settings.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct Cpu {
+    #[serde(rename = "cpu_model")]
     pub(crate) model: Option<String>,
     /// The number of CPUs that this process may use.
+    #[serde(rename = "cpus")]
     pub(crate) usable_cpu_count: Option<u64>,
+    #[serde(rename = "cpu_governor")]
     pub(crate) governor: Option<String>,
     /// Whether the CPU may run above its nominal frequency.
+    #[serde(rename = "cpu_turbo")]
     pub(crate) is_turbo_enabled: Option<bool>,
+    #[serde(rename = "cpu_idle_driver")]
     pub(crate) idle_driver: Option<String>,
+    #[serde(rename = "smt")]
     pub(crate) is_smt_enabled: Option<bool>,
     pub(crate) numa_nodes: Option<u64>,
     /// Whether the CPU reports a hypervisor. `None` if `/proc/cpuinfo` lists no flags.
+    #[serde(rename = "virtual")]
     pub(crate) is_virtual: Option<bool>,
 }
 
 impl Cpu {
     pub(super) fn detect() -> Cpu {
-        let info = read_trimmed("/proc/cpuinfo");
+        let info = CpuInfo::current().ok();
         Cpu {
-            model: info.as_deref().and_then(|text| field_value(text, "model name")),
+            model: info.as_ref().and_then(|info| Some(info.model_name(0)?.to_owned())),
             usable_cpu_count: thread::available_parallelism().ok().map(|cpus| cpus.get() as u64),
-            is_virtual: info.as_deref().and_then(|text| {
-                let flags = field_value(text, "flags")?;
-                Some(flags.split(' ').any(|flag| flag == "hypervisor"))
-            }),
+            is_virtual: info.as_ref().and_then(|info| Some(info.flags(0)?.contains(&"hypervisor"))),
             ..Cpu::from_sysfs(Path::new("/sys/devices/system"))
         }
     }
@@ -64,53 +67,36 @@ impl Cpu {
             ..Cpu::default()
         }
     }
-
-    pub(super) fn add_to_json(&self, into: &mut Map<String, Value>) {
-        into.insert("cpu_model".into(), json!(self.model));
-        into.insert("cpus".into(), json!(self.usable_cpu_count));
-        into.insert("cpu_governor".into(), json!(self.governor));
-        into.insert("cpu_turbo".into(), json!(self.is_turbo_enabled));
-        into.insert("cpu_idle_driver".into(), json!(self.idle_driver));
-        into.insert("smt".into(), json!(self.is_smt_enabled));
-        into.insert("numa_nodes".into(), json!(self.numa_nodes));
-        into.insert("virtual".into(), json!(self.is_virtual));
-    }
 }
 
 /// The memory size, the huge page settings and the process's resource limits.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct Memory {
+    #[serde(rename = "memory_bytes")]
     pub(crate) total_bytes: Option<u64>,
     /// `always`, `madvise` or `never`.
     pub(crate) transparent_huge_pages: Option<String>,
     /// The number of reserved but unused huge pages of the default size.
     pub(crate) huge_pages_free: Option<u64>,
+    #[serde(skip)]
     pub(crate) memlock_limit_bytes: Option<Limit<u64>>,
+    #[serde(skip)]
     pub(crate) open_files_limit: Option<Limit<u64>>,
 }
 
 impl Memory {
     pub(super) fn detect() -> Memory {
         use rustix::process::{Resource, getrlimit};
-        let info = read_trimmed("/proc/meminfo").unwrap_or_default();
+        let info = Meminfo::current().ok();
         let limit = |of| Some(getrlimit(of).current.map_or(Limit::Max, Limit::At));
         Memory {
-            total_bytes: field_value(&info, "MemTotal").and_then(|text| parse_kib_as_bytes(&text)),
+            total_bytes: info.as_ref().map(|info| info.mem_total),
             transparent_huge_pages: read_trimmed("/sys/kernel/mm/transparent_hugepage/enabled")
                 .and_then(|text| parse_bracketed_option(&text)),
-            huge_pages_free: field_value(&info, "HugePages_Free")
-                .and_then(|text| text.parse().ok()),
+            huge_pages_free: info.and_then(|info| info.hugepages_free),
             memlock_limit_bytes: limit(Resource::Memlock),
             open_files_limit: limit(Resource::Nofile),
         }
-    }
-
-    pub(super) fn add_to_json(&self, into: &mut Map<String, Value>) {
-        into.insert("memory_bytes".into(), json!(self.total_bytes));
-        into.insert("transparent_huge_pages".into(), json!(self.transparent_huge_pages));
-        into.insert("huge_pages_free".into(), json!(self.huge_pages_free));
-        into.insert("memlock_bytes".into(), json!(self.memlock_limit_bytes.map(limit_json)));
-        into.insert("open_files".into(), json!(self.open_files_limit.map(limit_json)));
     }
 }
 

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, stat};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::kernel_files::{parse_bracketed_option, read_number, read_trimmed};
 
@@ -12,7 +13,7 @@ use super::kernel_files::{parse_bracketed_option, read_number, read_trimmed};
 const SECTOR_BYTES: u64 = 512;
 
 /// A block device. All fields are `None` if the file system has no device, such as tmpfs or NFS.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, JsonSchema)]
 pub(crate) struct Device {
     pub(crate) name: Option<String>,
     pub(crate) model: Option<String>,
@@ -21,18 +22,23 @@ pub(crate) struct Device {
     pub(crate) scheduler: Option<String>,
     /// `write back` or `write through`.
     pub(crate) write_cache: Option<String>,
+    #[serde(rename = "fua")]
     pub(crate) fua_support_flag: Option<u64>,
+    #[serde(rename = "rotational")]
     pub(crate) rotational_flag: Option<u64>,
     pub(crate) logical_block_bytes: Option<u64>,
     pub(crate) physical_block_bytes: Option<u64>,
+    #[serde(rename = "requests")]
     pub(crate) queue_depth: Option<u64>,
     pub(crate) request_bytes_max: Option<u64>,
     pub(crate) read_ahead_bytes: Option<u64>,
+    #[serde(rename = "discard")]
     pub(crate) supports_discard: Option<bool>,
     /// The largest write that is atomic across a power loss.
     pub(crate) atomic_write_bytes_max: Option<u64>,
     /// The devices below this one, such as the members of a RAID or the disk under an encrypted
     /// volume.
+    #[serde(rename = "stands_on")]
     pub(crate) underlying_devices: Option<Vec<String>>,
     pub(crate) temperature_celsius: Option<f64>,
 }
@@ -100,28 +106,6 @@ impl Device {
             underlying_devices: underlying_devices(&disk.join("slaves")),
             temperature_celsius: read_temperature_celsius(disk),
         }
-    }
-
-    pub(super) fn to_json(&self) -> Value {
-        json!({
-            "name": self.name,
-            "model": self.model,
-            "firmware": self.firmware,
-            "size_bytes": self.size_bytes,
-            "scheduler": self.scheduler,
-            "write_cache": self.write_cache,
-            "fua": self.fua_support_flag,
-            "rotational": self.rotational_flag,
-            "logical_block_bytes": self.logical_block_bytes,
-            "physical_block_bytes": self.physical_block_bytes,
-            "requests": self.queue_depth,
-            "request_bytes_max": self.request_bytes_max,
-            "read_ahead_bytes": self.read_ahead_bytes,
-            "discard": self.supports_discard,
-            "atomic_write_bytes_max": self.atomic_write_bytes_max,
-            "stands_on": self.underlying_devices,
-            "temperature_celsius": self.temperature_celsius,
-        })
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 use std::{fmt, thread};
 
+use procfs::{Current, LoadAverage};
 use rustix::thread::{CpuSet, sched_getaffinity};
 
 use super::kernel_files;
@@ -38,8 +39,8 @@ impl BackgroundCpuLoad {
         let before = kernel_files::read_trimmed("/proc/stat")?;
         thread::sleep(SAMPLE_DURATION);
         let after = kernel_files::read_trimmed("/proc/stat")?;
-        let average = kernel_files::read_trimmed("/proc/loadavg")?;
-        BackgroundCpuLoad::parse(&before, &after, &average, |cpu| {
+        let average = LoadAverage::current().ok()?.one.into();
+        BackgroundCpuLoad::parse(&before, &after, average, |cpu| {
             cpu < CpuSet::MAX_CPU && allowed.is_set(cpu)
         })
     }
@@ -47,7 +48,7 @@ impl BackgroundCpuLoad {
     fn parse(
         before: &str,
         after: &str,
-        average: &str,
+        load_average: f64,
         is_allowed: impl Fn(usize) -> bool,
     ) -> Option<BackgroundCpuLoad> {
         let sum = |stat: &str| {
@@ -62,7 +63,7 @@ impl BackgroundCpuLoad {
         let all = last.1.checked_sub(first.1).filter(|all| *all > 0)?;
         Some(BackgroundCpuLoad {
             cpu_utilisation: last.0.saturating_sub(first.0) as f64 / all as f64,
-            load_average: average.split_whitespace().next()?.parse().ok()?,
+            load_average,
         })
     }
 
@@ -92,6 +93,7 @@ impl fmt::Display for BackgroundCpuLoad {
 }
 
 /// Parses a `cpuN` line of `/proc/stat` into the CPU's number, its busy ticks and its total ticks.
+/// `procfs` drops the number, which differs from the line's position if a CPU is offline.
 fn parse_cpu_busy_and_total_ticks(line: &str) -> Option<(usize, u64, u64)> {
     let mut fields = line.split_whitespace();
     let cpu = fields.next()?.strip_prefix("cpu")?.parse().ok()?;
@@ -115,10 +117,10 @@ mod tests {
         let load = |allowed_cpu, average| {
             BackgroundCpuLoad::parse(before, after, average, |cpu| cpu == allowed_cpu)
         };
-        let used = load(0, "0.25 9 9 1/9 9").unwrap();
+        let used = load(0, 0.25).unwrap();
         assert_eq!(used, BackgroundCpuLoad { cpu_utilisation: 0.5, load_average: 0.25 });
         assert!(used.is_busy());
-        assert!(!load(1, "15.0").unwrap().is_busy());
-        assert_eq!(load(2, "1.0"), None);
+        assert!(!load(1, 15.0).unwrap().is_busy());
+        assert_eq!(load(2, 1.0), None);
     }
 }

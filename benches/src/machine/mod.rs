@@ -1,16 +1,17 @@
 //! Describes the machine on which a benchmark runs, so that results can be compared. Unknown values
 //! are null in JSON.
 
-mod cgroup;
 mod cpu;
 mod device;
+mod json;
 mod kernel_files;
 mod load;
 mod mount;
 
 use std::path::Path;
 
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::raw_io::{UringCapabilities, uring_capabilities};
 
@@ -22,7 +23,9 @@ pub(crate) use load::BackgroundCpuLoad;
 pub(crate) use mount::{DirectIoAlignment, DiskSpace, Mount};
 
 /// Facts about the CPU, kernel, file system and device under a directory.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, JsonSchema)]
+#[serde(into = "json::MachineJson")]
+#[schemars(with = "json::MachineJson")]
 pub(crate) struct Machine {
     pub(crate) cpu: Cpu,
     pub(crate) memory: Memory,
@@ -36,8 +39,7 @@ pub(crate) struct Machine {
     pub(crate) disk_space: Option<DiskSpace>,
     pub(crate) direct_io_alignment: Option<DirectIoAlignment>,
     pub(crate) device: Option<Device>,
-    /// Sampling the load takes time, so `detect` leaves this `None`. Commands that warn about load
-    /// fill it in.
+    /// Sampling the load takes time, so `detect` leaves this `None`. `with_background_load` fills it in.
     pub(crate) background_load: Option<BackgroundCpuLoad>,
 }
 
@@ -72,48 +74,17 @@ impl Machine {
         }
     }
 
+    /// Also samples the load, for commands that warn about it.
+    pub(crate) fn with_background_load(self) -> Machine {
+        Machine { background_load: BackgroundCpuLoad::sample(), ..self }
+    }
+
     /// Returns a note if the file system is known to improve the results artificially.
     pub(crate) fn file_system_note(&self) -> Option<&'static str> {
         (self.has_ext4_journal == Some(false)).then_some(
             "this ext4 has no journal, which makes metadata updates cheap for the engine and the \
              baseline alike",
         )
-    }
-
-    /// Returns the facts as JSON. Every key is present, and unknown values are null.
-    pub(crate) fn to_json(&self) -> Value {
-        let mount = self.file_system.as_ref();
-        let mut facts = Map::new();
-        self.cpu.add_to_json(&mut facts);
-        self.memory.add_to_json(&mut facts);
-        facts.insert("kernel".into(), json!(self.kernel_version));
-        facts.insert("os".into(), json!(self.os));
-        facts.insert("architecture".into(), json!(std::env::consts::ARCH));
-        facts.insert("io_uring".into(), self.uring.to_json());
-        facts.insert("cgroup".into(), cgroup::to_json(&self.cgroup));
-        facts.insert("file_system".into(), json!(mount.map(|mount| &mount.fs_type)));
-        facts.insert("ext4_journal".into(), json!(self.has_ext4_journal));
-        facts.insert("file_system_note".into(), json!(self.file_system_note()));
-        facts.insert("mount_options".into(), json!(mount.map(|mount| &mount.options)));
-        facts.insert("mount_source".into(), json!(mount.map(|mount| &mount.source)));
-        facts.insert("total_bytes".into(), json!(self.disk_space.map(|space| space.total_bytes)));
-        facts
-            .insert("free_bytes".into(), json!(self.disk_space.map(|space| space.available_bytes)));
-        facts.insert(
-            "used_percent".into(),
-            json!(self.disk_space.map(|space| space.used_percent())),
-        );
-        let direct_io = self.direct_io_alignment;
-        facts.insert(
-            "direct_io_align_bytes".into(),
-            json!(direct_io.map(|align| align.file_offset_alignment)),
-        );
-        facts.insert(
-            "direct_io_memory_align_bytes".into(),
-            json!(direct_io.map(|align| align.buffer_alignment)),
-        );
-        facts.insert("device".into(), self.device.clone().unwrap_or_default().to_json());
-        Value::Object(facts)
     }
 
     /// Returns a one-line summary of the facts.
@@ -140,30 +111,14 @@ impl Machine {
 
 impl UringSupport {
     fn detect() -> UringSupport {
-        let disabled = kernel_files::read_number("/proc/sys/kernel/io_uring_disabled");
-        match uring_capabilities() {
-            Ok(capabilities) => UringSupport {
-                io_uring_disabled_sysctl: disabled,
-                capabilities: Some(capabilities),
-                setup_error: None,
-            },
-            Err(error) => UringSupport {
-                io_uring_disabled_sysctl: disabled,
-                capabilities: None,
-                setup_error: Some(error.to_string()),
-            },
+        let capabilities = uring_capabilities();
+        UringSupport {
+            io_uring_disabled_sysctl: kernel_files::read_number(
+                "/proc/sys/kernel/io_uring_disabled",
+            ),
+            setup_error: capabilities.as_ref().err().map(ToString::to_string),
+            capabilities: capabilities.ok(),
         }
-    }
-
-    fn to_json(&self) -> Value {
-        let capabilities = self.capabilities.as_ref();
-        json!({
-            "disabled": self.io_uring_disabled_sysctl,
-            "refusal": self.setup_error,
-            "features": capabilities.map(|capabilities| &capabilities.features),
-            "missing_operations": capabilities.map(|capabilities| &capabilities.missing_operations),
-            "deferred_taskrun": capabilities.map(|capabilities| capabilities.supports_deferred_taskrun),
-        })
     }
 }
 
@@ -175,7 +130,18 @@ fn parse_os_pretty_name(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
+
+    #[test]
+    fn a_limit_is_serialised_as_a_number_or_max() {
+        let mut machine = Machine::default();
+        machine.cgroup.memory_bytes = Some(Limit::At(1000));
+        machine.cgroup.memory_high_bytes = Some(Limit::Max);
+        let cgroup = &json!(machine)["cgroup"];
+        assert!(cgroup["memory_bytes"] == 1000 && cgroup["memory_high_bytes"] == "max", "{cgroup}");
+    }
 
     #[test]
     fn the_json_has_every_key_and_unknown_values_are_null() {
@@ -185,9 +151,9 @@ mod tests {
                 collect_key_paths(&format!("{path}/{key}"), value, into);
             }
         }
-        let unknown = Machine::default().to_json();
+        let unknown = json!(Machine::default());
         let dir = crate::work_dir::tests::test_dir("machine");
-        let known = Machine::detect(dir.path()).to_json();
+        let known = json!(Machine::detect(dir.path()));
         let mut of_unknown = Vec::new();
         let mut of_known = Vec::new();
         collect_key_paths("", &unknown, &mut of_unknown);
@@ -200,7 +166,14 @@ mod tests {
                 "{path}: {value}"
             );
         }
-        for path in ["/kernel", "/file_system", "/free_bytes", "/memlock_bytes", "/open_files"] {
+        for path in [
+            "/kernel",
+            "/file_system",
+            "/free_bytes",
+            "/memory_bytes",
+            "/memlock_bytes",
+            "/open_files",
+        ] {
             assert!(!known.pointer(path).unwrap().is_null(), "{path}: {known}");
         }
         assert!(known["io_uring"]["features"].as_array().unwrap().len() > 3, "{known}");

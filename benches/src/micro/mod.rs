@@ -130,7 +130,7 @@ fn run_and_report_benchmark<O: HasOptions>(
             "quick": options.quick,
             "allocator": options.allocator(),
             "runtime": options.runtime.name(),
-            "machine": machine.to_json(),
+            "machine": machine,
             "tables": tables.iter().map(Table::to_json).collect::<Vec<_>>(),
         });
         output_file::write(path, |out| writeln!(out, "{json:#}"))?;

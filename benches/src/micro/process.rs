@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::time::Duration;
 
+use procfs::process::Process;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::time::ClockId;
 
@@ -13,20 +14,12 @@ use super::cpu;
 
 /// Returns the resident memory of this process in bytes.
 pub fn resident_bytes() -> Result<u64, Failed> {
-    read_proc_status_bytes("VmRSS:")
+    Ok(Process::myself()?.status()?.vmrss.ok_or("the kernel reports no VmRSS")? << 10)
 }
 
 /// Returns the peak resident memory of this process in bytes.
 pub fn peak_resident_bytes() -> Result<u64, Failed> {
-    read_proc_status_bytes("VmHWM:")
-}
-
-fn read_proc_status_bytes(key: &str) -> Result<u64, Failed> {
-    let status = fs::read_to_string("/proc/self/status")?;
-    let kib = status.lines().find_map(|line| line.strip_prefix(key));
-    let kib = kib.and_then(|rest| rest.trim().strip_suffix("kB"));
-    let kib: u64 = kib.ok_or_else(|| format!("no {key} in /proc/self/status"))?.trim().parse()?;
-    Ok(kib << 10)
+    Ok(Process::myself()?.status()?.vmhwm.ok_or("the kernel reports no VmHWM")? << 10)
 }
 
 /// Returns the number of open file descriptors, excluding the one used to count them.

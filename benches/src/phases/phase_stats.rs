@@ -22,7 +22,7 @@ pub(crate) struct TimedOperation {
 #[derive(Debug, Clone)]
 pub(crate) struct PhaseStats {
     start: Instant,
-    end: Instant,
+    pub(crate) end: Instant,
     pub(crate) bytes: u64,
     pub(crate) messages: u64,
     /// The time from sending an operation until its completion.

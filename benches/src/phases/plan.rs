@@ -2,6 +2,7 @@
 //! before the run starts.
 
 use corelog_io::sim::Rng;
+use serde::{Deserialize, Serialize};
 
 use crate::content::{BatchId, Content, random_in_range};
 
@@ -204,7 +205,8 @@ impl BatchSequenceRange {
 }
 
 /// How many batches each producer has sent to each partition.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
 pub(crate) struct SentBatchCounts {
     by_partition_and_producer: Vec<Vec<u32>>,
 }
@@ -217,13 +219,10 @@ impl SentBatchCounts {
         }
     }
 
-    /// Creates counts from one row per partition and one column per producer. Returns `None` if the
-    /// rows are empty, differ in length or have more than `u16::MAX` columns.
-    pub(crate) fn from_rows(by_partition: Vec<Vec<u32>>) -> Option<SentBatchCounts> {
-        let producers = by_partition.first()?.len();
-        let is_even = by_partition.iter().all(|row| row.len() == producers);
-        (is_even && producers > 0 && producers <= usize::from(u16::MAX))
-            .then_some(SentBatchCounts { by_partition_and_producer: by_partition })
+    /// Whether counts that were read from a file have equally long rows, with 1 to `u16::MAX` columns.
+    pub(crate) fn is_valid(&self) -> bool {
+        let producers = usize::from(self.producer_count());
+        producers > 0 && self.by_partition_and_producer.iter().all(|row| row.len() == producers)
     }
 
     pub(crate) fn partition_count(&self) -> u32 {

@@ -19,7 +19,9 @@ impl Report<'_> {
         let mut rounds: Vec<_> = rounds.collect();
         rounds.sort_by_key(|(_, _, round)| round.start_time_in_run);
         for (name, number, round) in rounds {
-            for (begin, length, totals) in round.throughput_series.intervals(round.elapsed) {
+            for (begin, length, totals) in
+                round.stats.throughput_series.intervals(round.stats.elapsed())
+            {
                 let seconds = length.as_secs_f64();
                 writeln!(
                     out,

@@ -34,9 +34,10 @@ impl Report<'_> {
         let mut intervals = Vec::new();
         for phase in &self.results.phases {
             for round in &phase.rounds {
-                let seconds = round
+                let stats = &round.stats;
+                let seconds = stats
                     .latency_by_second
-                    .starts_lengths_and_histograms(round.elapsed)
+                    .starts_lengths_and_histograms(stats.elapsed())
                     .into_iter();
                 intervals.extend(seconds.map(|(begin, elapsed, histogram_ns)| HistogramInterval {
                     tag: phase.name.to_owned(),
@@ -44,11 +45,11 @@ impl Report<'_> {
                     elapsed,
                     histogram_ns,
                 }));
-                intervals.extend(round.response_time.is_some().then(|| HistogramInterval {
+                intervals.extend(stats.response_time.is_some().then(|| HistogramInterval {
                     tag: format!("{}.service", phase.name),
                     start: round.start_time_in_run,
-                    elapsed: round.elapsed,
-                    histogram_ns: round.service_time.histogram_ns().clone(),
+                    elapsed: stats.elapsed(),
+                    histogram_ns: stats.service_time.histogram_ns().clone(),
                 }));
             }
         }

@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-use super::summary::{BaselineComparison, PhaseSummary};
+use super::summary::{BaselineComparison, PhaseSummary, main_figure};
 use crate::units::{format_percent, format_quantity, format_time};
 
 /// The baseline that syncs as often as the engine is mentioned if its rate differs from that of the
@@ -57,12 +57,18 @@ pub(super) struct Headline<'a> {
 impl<'a> Headline<'a> {
     pub(super) fn of_phase(run: &'a Value, name: &'a str) -> Headline<'a> {
         let PhaseSummary { engine, raw, with_sync, .. } = PhaseSummary::from_run_json(run, name);
-        let is_burst = name == "append" && engine.is_some() && with_sync.is_none();
+        let main = main_figure(&run[name], &run[name]);
+        let is_burst = main.is_none() && engine.is_some();
+        let has_final_sync = run[name]["burst"].is_object() && !is_burst;
         Headline {
             title: if is_burst { BURST_TITLE } else { phase_title(name) },
             unit: run[name]["figure"]["unit"].as_str().unwrap_or_default(),
-            engine: with_sync.as_ref().map(|synced| synced.engine).or(engine),
-            raw: with_sync.or(raw).filter(|_| has_meaningful_share(name)),
+            engine: main.or(engine),
+            raw: if has_final_sync {
+                with_sync
+            } else {
+                raw.filter(|_| has_meaningful_share(name))
+            },
             p99_us: run[name]["latency_us"]["p99"].as_f64().filter(|_| !is_startup(name)),
         }
     }
@@ -93,7 +99,7 @@ fn limit(phase: &Value, subject: &str) -> Option<String> {
     // Results up to 0.1.5 check the bandwidth of appends only against a burst.
     let is_fully_measured = limit["iops_share"].is_number()
         && limit["cpu_share"].is_number()
-        && (phase["with_sync"].is_null() || limit["sustained_bandwidth_share"].is_number());
+        && (phase["burst"].is_null() || limit["sustained_bandwidth_share"].is_number());
     let predicate = match limit["resource"].as_str()? {
         "iops" => "are limited by the disk's operations per second",
         "bandwidth" => "are limited by the disk's bandwidth",

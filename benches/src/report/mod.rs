@@ -11,27 +11,28 @@ pub(crate) mod html;
 mod json;
 mod percentile_curve;
 pub(crate) mod schema;
-mod summary;
-mod text;
+mod settings_json;
+pub(crate) mod summary;
+pub(crate) mod text;
 mod text_details;
+pub(crate) mod upgrade;
 mod utilisation;
 mod validity_warnings;
 pub(crate) mod warnings;
 
 use std::time::SystemTime;
 
-pub(crate) use json::{build_info_json, end_reason_name};
-pub(crate) use percentile_curve::percentiles_json;
-pub(crate) use summary::with_phase_summaries;
+pub(crate) use json::{MetadataJson, ProgramJson};
+pub(crate) use percentile_curve::PercentilesJson;
 
 use crate::args::Percentiles;
 use crate::machine::Machine;
 use crate::results::Phase;
 use crate::run::{RunResults, Settings};
 
-/// The version of the JSON format. It is incremented when a key is removed or changes its meaning,
+/// The version of the JSON of `run`. It is incremented when a key is removed or changes its meaning,
 /// but not when a key is added.
-pub(crate) const SCHEMA_VERSION: u32 = 1;
+pub(crate) const RUN_SCHEMA_VERSION: u32 = 2;
 
 /// How much a text report shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,4 +68,4 @@ impl Report<'_> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -1,6 +1,7 @@
 //! Reduces a latency histogram to a few percentiles.
 
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::latency::Latency;
 
@@ -10,19 +11,24 @@ const CURVE_PERCENTILES: [f64; 20] = [
     99.99, 99.995, 99.999, 99.9999,
 ];
 
-/// Returns the standard percentiles as JSON, in microseconds. They are null if there are no
-/// samples.
-pub(crate) fn percentiles_json(latency: &Latency) -> Value {
-    let known = latency.count() > 0;
-    let at = |percent| known.then(|| latency.percentile_us(percent));
-    json!({
-        "p50": at(50.0),
-        "p90": at(90.0),
-        "p99": at(99.0),
-        "p999": at(99.9),
-        "max": known.then(|| latency.max_us()),
-        "count": latency.count(),
-    })
+/// Microseconds, of all samples in one histogram. Null without samples.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct PercentilesJson {
+    p50: Option<f64>,
+    p90: Option<f64>,
+    p99: Option<f64>,
+    p999: Option<f64>,
+    max: Option<f64>,
+    count: u64,
+}
+
+impl From<Latency> for PercentilesJson {
+    fn from(latency: Latency) -> PercentilesJson {
+        let count = latency.count();
+        let at = |percent| (count > 0).then(|| latency.percentile_us(percent));
+        let max = (count > 0).then(|| latency.max_us());
+        PercentilesJson { p50: at(50.0), p90: at(90.0), p99: at(99.0), p999: at(99.9), max, count }
+    }
 }
 
 /// Returns the latency curve as (percentile, microseconds) pairs, ending with the maximum at 100.
@@ -54,10 +60,8 @@ mod tests {
     fn a_curve_omits_percentiles_that_have_too_few_samples() {
         let mut latency = Latency::default();
         assert!(percentile_and_latency_us_points(&latency).is_empty());
-        assert!(
-            percentiles_json(&latency)["p50"].is_null()
-                && percentiles_json(&latency)["max"].is_null()
-        );
+        let empty = PercentilesJson::from(latency.clone());
+        assert_eq!((empty.p50, empty.max), (None, None));
         (1..=300).for_each(|us| latency.record(Duration::from_micros(us)));
         let points = percentile_and_latency_us_points(&latency);
         // Of 300 samples, 1.5 are above the 99.5th percentile, but only 0.3 above the 99.9th.

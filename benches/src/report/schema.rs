@@ -1,10 +1,47 @@
 //! The JSON Schemas of the commands' `--json` output, and tests that the output conforms to them.
 
-use clap::ValueEnum;
-use serde_json::{Value, json};
+use std::borrow::Cow;
 
-/// The schema of the JSON that `corelog-bench run` writes, in JSON Schema draft 2020-12.
-const RUN_SCHEMA: &str = include_str!("../../schema/run-1.json");
+use clap::ValueEnum;
+use schemars::generate::SchemaSettings;
+use schemars::transform::RecursiveTransform;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::{Serialize, Serializer};
+use serde_json::Value;
+
+use super::json::RunJson;
+use crate::compare::{ComparisonJson, MicrobenchmarkComparisonJson};
+use crate::crash::CrashTestResults;
+use crate::doctor::Diagnosis;
+use crate::raw_io::sweep::SweepResults;
+use crate::run::kept_rounds::VerifyResults;
+
+const DESCRIPTION: &str = "Values that were not measured or are unavailable are null. Keys may be added; \
+                           removing a key or changing its meaning increments the schema version.";
+
+/// The key `schema` of a document.
+#[derive(Debug, Default)]
+pub(crate) struct SchemaVersion<const VERSION: u32>;
+
+impl<const VERSION: u32> Serialize for SchemaVersion<VERSION> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u32(VERSION)
+    }
+}
+
+impl<const VERSION: u32> JsonSchema for SchemaVersion<VERSION> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "SchemaVersion".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({"const": VERSION})
+    }
+}
 
 /// A document that a command writes with `--json`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -20,32 +57,38 @@ pub(crate) enum JsonOutputKind {
 }
 
 impl JsonOutputKind {
-    /// Returns the document's complete schema. Shared definitions are copied in from the schema of
-    /// `run`.
+    fn command(self) -> String {
+        self.to_possible_value().expect("no kind is hidden").get_name().to_owned()
+    }
+
+    /// Returns the document's schema, in JSON Schema draft 2020-12.
     pub(crate) fn schema(self) -> Value {
-        let own = match self {
-            JsonOutputKind::Run => RUN_SCHEMA,
-            JsonOutputKind::RawIo => include_str!("../../schema/ceiling-1.json"),
-            JsonOutputKind::Compare => include_str!("../../schema/compare-1.json"),
-            JsonOutputKind::Crash => include_str!("../../schema/crash-1.json"),
-            JsonOutputKind::Doctor => include_str!("../../schema/doctor-1.json"),
-            JsonOutputKind::Moved => include_str!("../../schema/moved-1.json"),
-            JsonOutputKind::Verify => include_str!("../../schema/verify-1.json"),
-        };
-        let parse = |text| serde_json::from_str::<Value>(text).expect("our schemas are JSON");
-        let mut schema = parse(own);
-        if self != JsonOutputKind::Run && own.contains("#/$defs/") {
-            let run = parse(RUN_SCHEMA);
-            let properties = &run["properties"];
-            let definitions = &run["$defs"];
-            schema["$defs"] = json!({
-                "program": properties["program"],
-                "machine": properties["machine"],
-                "limit": definitions["limit"],
-                "latency": definitions["latency"],
-            });
+        let settings = SchemaSettings::draft2020_12().for_serialize();
+        let generator =
+            settings.with_transform(RecursiveTransform(forbid_unknown_keys)).into_generator();
+        let mut schema = match self {
+            JsonOutputKind::Run => generator.into_root_schema_for::<RunJson>(),
+            JsonOutputKind::RawIo => generator.into_root_schema_for::<SweepResults>(),
+            JsonOutputKind::Compare => generator.into_root_schema_for::<ComparisonJson>(),
+            JsonOutputKind::Crash => generator.into_root_schema_for::<CrashTestResults>(),
+            JsonOutputKind::Doctor => generator.into_root_schema_for::<Diagnosis>(),
+            JsonOutputKind::Moved => {
+                generator.into_root_schema_for::<MicrobenchmarkComparisonJson>()
+            }
+            JsonOutputKind::Verify => generator.into_root_schema_for::<VerifyResults>(),
         }
+        .to_value();
+        let version = &schema["properties"]["schema"]["const"];
+        schema["title"] =
+            format!("A result of corelog-bench {}, schema {version}", self.command()).into();
+        schema["description"] = DESCRIPTION.into();
         schema
+    }
+}
+
+fn forbid_unknown_keys(schema: &mut Schema) {
+    if schema.get("properties").is_some() && schema.get("additionalProperties").is_none() {
+        schema.insert("additionalProperties".to_owned(), false.into());
     }
 }
 
@@ -55,100 +98,41 @@ mod check;
 
 #[cfg(test)]
 mod tests {
-    use std::time::SystemTime;
-
-    use clap::Parser;
+    use serde_json::json;
 
     use super::check::violations;
     use super::*;
-    use crate::args::{Cli, Command, Percentiles};
-    use crate::engine_adapter::engine::CorelogOpener;
-    use crate::interrupt::Interrupt;
-    use crate::live_throughput::LiveCounters;
-    use crate::machine::Machine;
-    use crate::report::Report;
+    use crate::report::tests::assert_matches_file;
 
-    fn run_report_schema() -> Value {
-        JsonOutputKind::Run.schema()
+    #[test]
+    fn the_schema_files_are_current() {
+        for kind in JsonOutputKind::value_variants() {
+            let schema = kind.schema();
+            let version = &schema["properties"]["schema"]["const"];
+            assert_matches_file(
+                &format!("schema/{}-{version}.json", kind.command()),
+                &format!("{schema:#}\n"),
+            );
+        }
     }
 
     #[test]
     fn the_golden_report_conforms_to_the_schema() {
         let golden: Value = serde_json::from_str(include_str!("golden.json")).unwrap();
-        // Fill in the values that the golden file omits, such as the build-dependent ones.
-        let mut whole = golden;
-        whole["program"]["version"] = json!("0.1.0");
-        whole["program"]["optimised"] = json!(true);
-        whole["settings"] = json!({});
-        whole["machine"]["architecture"] = json!("x86_64");
-        let schema = run_report_schema();
-        assert_eq!(violations(&schema, &whole, ""), [""; 0]);
-    }
-
-    /// Runs every phase except the startup phases on the real engine and disk. The JSON must have
-    /// no unknown or missing keys, and every phase that ran must have results.
-    #[test]
-    fn reports_of_real_runs_conform_to_the_schema() {
-        let small = "--total 1MiB --rounds 2 --shards 1 --batch-messages 10 --message-size 300 \
-                     --durable-samples 3 --durable-producers 2 --durable-time 100ms";
-        let mut phases = Vec::new();
-        for command_line in ["standard --verify", "fsync", "mixed", "small-batches --rate 2000msg"]
-        {
-            let json =
-                run_benchmark_for_json_report(&format!("corelog-bench run {command_line} {small}"));
-            let schema = run_report_schema();
-            assert_eq!(violations(&schema, &json, command_line), [""; 0]);
-            for phase in json["phases"].as_array().unwrap() {
-                let phase = phase.as_str().unwrap();
-                assert!(json[phase]["mb_per_s"].as_f64().unwrap() > 0.0, "{command_line}: {phase}");
-                assert!(json[phase]["latency_us"]["max"].as_f64().unwrap() > 0.0, "{phase}");
-                let syncs = &json[phase]["usage"]["engine_syncs"];
-                assert_eq!(syncs.is_null(), phase == "verify", "{command_line}: {phase}: {syncs}");
-                phases.push(phase.to_owned());
-            }
-        }
-        phases.sort();
-        phases.dedup();
-        let all =
-            ["append", "catch_up", "durable", "durable_shared", "durable_spread", "poll", "tail"];
-        assert_eq!(phases, [&all[..], &["verify"]].concat());
-    }
-
-    /// Runs this command line in a temporary directory and returns the JSON report.
-    fn run_benchmark_for_json_report(command_line: &str) -> Value {
-        let cli = Cli::try_parse_from(command_line.split_whitespace()).unwrap();
-        let Command::Run(args) = cli.command else { panic!("{command_line}") };
-        let settings = args.settings(2).unwrap();
-        let work_dir = crate::work_dir::tests::test_dir("schema-run");
-        let machine = Machine::detect(work_dir.path());
-        let interrupt = Interrupt::default();
-        let live = LiveCounters::default();
-        let run_result =
-            crate::run::run(&CorelogOpener, &settings, &work_dir, &interrupt, &live, &mut |_| {});
-        let results = run_result.unwrap();
-        let started = SystemTime::now();
-        let percentiles = Percentiles::default();
-        Report {
-            settings: &settings,
-            machine: &machine,
-            results: &results,
-            started_at: started,
-            percentiles,
-        }
-        .to_json()
+        assert_eq!(violations(&JsonOutputKind::Run.schema(), &golden, ""), [""; 0]);
     }
 
     #[test]
     fn schema_violations_are_reported_with_their_location() {
         let golden: Value = serde_json::from_str(include_str!("golden.json")).unwrap();
-        let schema = run_report_schema();
+        let schema = JsonOutputKind::Run.schema();
         let broken = |change: fn(&mut Value)| {
             let mut value = golden.clone();
             change(&mut value);
             violations(&schema, &value, "").join("\n")
         };
         for (change, word) in [
-            ((|value| value["schema"] = json!(2)) as fn(&mut Value), "/schema"),
+            ((|value| value["schema"] = json!(3)) as fn(&mut Value), "/schema"),
             (|value| value["append"]["mb_per_s"] = json!("fast"), "/append/mb_per_s"),
             (|value| value["append"]["loop"] = json!("both"), "/append/loop"),
             (|value| value["append"]["rounds"][0]["bytes"] = json!(-1), "/append/rounds/0/bytes"),
@@ -164,29 +148,6 @@ mod tests {
         ] {
             let found = broken(change);
             assert!(found.contains(word), "{word}: {found}");
-        }
-    }
-
-    #[test]
-    fn every_schema_reference_resolves_within_its_document() {
-        fn collect_references(value: &Value, found: &mut Vec<String>) {
-            if let Some(reference) = value["$ref"].as_str() {
-                found.push(reference.to_owned());
-            }
-            for one in value.as_object().into_iter().flatten().map(|(_, one)| one) {
-                collect_references(one, found);
-            }
-            value.as_array().into_iter().flatten().for_each(|one| collect_references(one, found));
-        }
-        for document in JsonOutputKind::value_variants() {
-            let schema = document.schema();
-            assert_eq!(schema["properties"]["schema"]["const"], crate::report::SCHEMA_VERSION);
-            let mut found = Vec::new();
-            collect_references(&schema, &mut found);
-            for reference in found {
-                let path = reference.strip_prefix('#').unwrap();
-                assert!(schema.pointer(path).is_some(), "{document:?}: {reference}");
-            }
         }
     }
 }

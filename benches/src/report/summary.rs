@@ -1,20 +1,35 @@
-//! The main metrics of a phase, shared by the text, HTML and JSON reports and by `compare`.
-//!
-//! They are derived from keys that every release writes, so they are also available for older
-//! results.
+//! Reads a phase's figures from the JSON of a run, for the text, the HTML report and `compare`.
 
 use corelog_cli::units::HumanBytes;
-use serde::Serialize;
 use serde_json::Value;
 
-use super::json::baseline_ratio_json_key;
 use crate::stats::{fraction_of_baseline_speed, widen_to_include};
 
+/// Returns the key of a phase in `ratio` and `ratio_interval_95`.
+pub(crate) fn ratio_key(phase: &str) -> &str {
+    if phase == "durable" { "durable_p50" } else { phase }
+}
+
+/// Returns the main figure in `measured`, which is `phase` itself, one of its rounds or a burst.
+pub(crate) fn main_figure(phase: &Value, measured: &Value) -> Option<f64> {
+    match phase["figure"]["unit"].as_str() {
+        Some("us") => measured["latency_us"]["p50"].as_f64(),
+        Some("ms") => Some(measured["latency_us"]["p50"].as_f64()? / 1e3),
+        Some("/s") => measured["operations_per_s"].as_f64(),
+        _ => measured["mb_per_s"].as_f64(),
+    }
+}
+
+/// Returns the main figure in `measured` divided by its raw I/O baseline.
+pub(crate) fn ratio_to_baseline(phase: &Value, measured: &Value) -> Option<f64> {
+    Some(main_figure(phase, measured)? / measured["ceiling"].as_f64()?)
+}
+
 /// A phase's result, compared with each baseline that was measured.
-#[derive(Debug, Serialize)]
+#[derive(Debug)]
 pub(super) struct PhaseSummary {
     /// The engine's result, in the unit given by the phase's JSON key `figure.unit`. If the phase
-    /// measures latency, this is the p50 of all samples.
+    /// measures latency, this is the p50 of all samples. For appends, it is the burst.
     pub(super) engine: Option<f64>,
     pub(super) raw: Option<BaselineComparison>,
     pub(super) matched: Option<BaselineComparison>,
@@ -23,14 +38,13 @@ pub(super) struct PhaseSummary {
 }
 
 /// The engine's result compared with one baseline.
-#[derive(Debug, Serialize)]
+#[derive(Debug)]
 pub(super) struct BaselineComparison {
     pub(super) engine: f64,
     pub(super) baseline: f64,
     /// The fraction of the baseline's speed that the engine reached. It is computed from `engine`
     /// and `baseline` rather than from per-round ratios, so that the three printed numbers agree.
     /// Higher is better.
-    #[serde(rename = "share")]
     pub(super) fraction: f64,
     pub(super) interval_95: Option<(f64, f64)>,
 }
@@ -39,17 +53,9 @@ impl PhaseSummary {
     /// Summarises the phase `name` in the JSON of a run.
     pub(super) fn from_run_json(run: &Value, name: &str) -> PhaseSummary {
         let phase = &run[name];
-        let figure = &phase["figure"];
-        let matched = &phase["matched"];
-        let synced = &phase["with_sync"];
-        let p50_us = phase["latency_us"]["p50"].as_f64();
-        let (engine, is_time) = match figure["unit"].as_str() {
-            Some("us") => (p50_us, true),
-            Some("ms") => (p50_us.map(|us| us / 1e3), true),
-            _ => (figure["engine"].as_f64(), false),
-        };
-        let compare = |engine: Option<f64>, baseline: &Value, ratios: &Value| {
-            let engine = engine?;
+        let is_time = phase["figure"]["lower_is_better"] == true;
+        let compare = |measured: &Value, baseline: &Value, ratios: &Value| {
+            let engine = main_figure(phase, measured)?;
             let baseline = baseline.as_f64()?;
             let fraction = fraction_of_baseline_speed(engine, baseline, is_time);
             let bound =
@@ -63,24 +69,17 @@ impl PhaseSummary {
                 interval_95,
             })
         };
+        let main = compare(phase, &phase["ceiling"], &run["ratio_interval_95"][ratio_key(name)]);
+        let (unsynced, raw, with_sync) = match &phase["burst"] {
+            Value::Null => (phase, main, None),
+            burst => (burst, compare(burst, &burst["ceiling"], &Value::Null), main),
+        };
         PhaseSummary {
-            engine,
-            raw: compare(
-                engine,
-                &figure["ceiling"],
-                &run["ratio_interval_95"][baseline_ratio_json_key(name)],
-            ),
-            matched: compare(engine, &matched["mb_per_s"], &matched["ratio_interval_95"]),
-            with_sync: compare(
-                synced["mb_per_s"].as_f64(),
-                &synced["ceiling_mb_per_s"],
-                &synced["ratio_interval_95"],
-            ),
-            equal_syncs: compare(
-                synced["mb_per_s"].as_f64(),
-                &phase["equal_syncs"]["ceiling_mb_per_s"],
-                &phase["equal_syncs"]["ratio_interval_95"],
-            ),
+            engine: main_figure(phase, unsynced),
+            raw,
+            matched: compare(unsynced, &phase["matched_mb_per_s"], &Value::Null),
+            with_sync,
+            equal_syncs: compare(phase, &phase["equal_syncs"]["ceiling_mb_per_s"], &Value::Null),
         }
     }
 
@@ -109,19 +108,8 @@ pub(super) fn sync_counts_line(phase: &Value) -> Option<String> {
     Some(format!("earlier syncs: engine {engine}, raw {raw}"))
 }
 
-/// Returns the label prefix for a phase's rate. The append rate excludes the final sync, so it is
-/// labelled as a burst rate.
+/// Returns the label prefix for a phase's rate. An append rate without the final sync is labelled
+/// as a burst rate.
 pub(super) fn unsynced_rate_label_prefix(phase: &str) -> &'static str {
     if phase == "append" { "burst: " } else { "" }
-}
-
-/// Sets the `summary` key of every measured phase in the JSON of a run.
-pub(crate) fn with_phase_summaries(mut run: Value) -> Value {
-    let names = run["phases"].as_array().cloned().unwrap_or_default();
-    for name in names.iter().filter_map(Value::as_str) {
-        if run[name].is_object() {
-            run[name]["summary"] = serde_json::json!(PhaseSummary::from_run_json(&run, name));
-        }
-    }
-    run
 }

@@ -1,7 +1,8 @@
 //! Tests that check the text and JSON reports of known samples against the expected output.
 
-use std::io;
+use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::{env, fs, io};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::latency::Latency;
+use crate::phases::phase_stats::PhaseStats;
 use crate::raw_io::{Granted, Iops, Method, Pages, Synced, Wait, Way};
 use crate::results::{Pacing, PhaseRound, SameSyncRateBaseline, ThroughputSeries};
 use crate::run::RunEndReason;
@@ -25,60 +27,55 @@ fn sample_latency() -> Latency {
     latency
 }
 
-/// Adds three rounds to `phase`, one per (engine, baseline) pair. The bytes and messages are
-/// divided evenly among them.
-fn add_sample_rounds(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64, f64); 3]) {
-    let start = Instant::now();
-    for (number, (engine_value, baseline)) in pairs.into_iter().enumerate() {
-        let mut series = ThroughputSeries::new(start);
-        // The 250 ms round has three intervals of up to 100 ms. Record in the first, and in the
-        // third, which lasts only 50 ms.
-        for ms in [50, 240] {
-            series.record(start + Duration::from_millis(ms), bytes / 6, messages / 6);
-        }
-        let mut latency_by_second = PerSecondLatencies::new(start);
-        if number == 0 {
-            (1..=1000).for_each(|ms| latency_by_second.record(start, Duration::from_millis(ms)));
-        }
-        phase.rounds.push(PhaseRound {
-            start_time_in_run: Duration::from_secs(number as u64),
-            elapsed: Duration::from_millis(250),
-            bytes: bytes / 3,
-            messages: messages / 3,
-            // Only the first round has samples, so the merged histogram equals `sample_latency()`.
-            service_time: if number == 0 { sample_latency() } else { Latency::default() },
-            response_time: None,
-            throughput_series: series,
-            latency_by_second,
-            resource_usage: ResourceUsage::example_for_tests(bytes / 2),
-            engine_metric_value: engine_value,
-            baseline_metric_value: Some(baseline),
-            workload_matched_baseline_mb_per_s: (phase.name != "durable")
-                .then_some(baseline * 0.9375),
-            synced_engine_and_baseline_mb_per_s: (phase.name == "append").then_some((450.0, 600.0)),
-            same_sync_rate_baseline: None,
-        });
+/// Asserts that the file at `path` in this crate contains `text`. `CORELOG_UPDATE=1` rewrites it.
+pub(crate) fn assert_matches_file(path: &str, text: &str) {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+    if env::var_os("CORELOG_UPDATE").is_some() {
+        fs::write(&file, text).unwrap();
     }
+    let is_current = fs::read_to_string(file).unwrap() == text;
+    assert!(is_current, "{path} differs, and CORELOG_UPDATE=1 rewrites it as:\n{text}");
+}
+
+/// Returns a round of 250 ms with a latency sample for each millisecond from 1 to 1000.
+fn sample_round(second: u64, megabytes: u64, baseline: f64) -> PhaseRound {
+    let start = Instant::now();
+    let mut stats = PhaseStats::new(start);
+    stats.end = start + Duration::from_millis(250);
+    stats.bytes = megabytes * 1_000_000;
+    stats.messages = megabytes * 1000;
+    stats.service_time = sample_latency();
+    // The round has three intervals of up to 100 ms. Record in the first, and in the third, which
+    // lasts only 50 ms.
+    for at in [50, 240].map(|ms| start + Duration::from_millis(ms)) {
+        stats.throughput_series.record(at, stats.bytes / 2, stats.messages / 2);
+    }
+    if second == 0 {
+        (1..=1000).for_each(|ms| stats.latency_by_second.record(start, Duration::from_millis(ms)));
+    }
+    let usage = ResourceUsage::example_for_tests(1_500_000_000);
+    PhaseRound::new(Duration::from_secs(second), stats, usage, Some(baseline))
+}
+
+fn set_elapsed(round: &mut PhaseRound, elapsed: Duration) {
+    round.stats.end = round.stats.end - round.stats.elapsed() + elapsed;
 }
 
 fn sample_results() -> RunResults {
     let mut phases = Settings::for_tests().phases(None);
-    // The values are ordered so that the median engine-to-baseline ratio is in the second round for
-    // the append and poll phases, and in the third round for the durable phase.
-    let with_baseline = |values: [f64; 3], baseline| values.map(|value| (value, baseline));
-    add_sample_rounds(
-        &mut phases[0],
-        3_000_000_000,
-        3_000_000,
-        with_baseline([1900.0, 1800.0, 1700.0], 2000.0),
-    );
-    add_sample_rounds(
-        &mut phases[1],
-        3_001_500_000,
-        3_001_500,
-        with_baseline([800.0, 900.0, 950.0], 1000.0),
-    );
-    add_sample_rounds(&mut phases[2], 480_000, 900, with_baseline([150.0, 130.0, 140.0], 100.0));
+    for (second, (appended_mb, polled_mb)) in (0..).zip([(475, 200), (450, 225), (425, 240)]) {
+        phases[0].rounds.push(PhaseRound {
+            final_sync_time: Some(Duration::from_millis(750)),
+            burst_baseline_mb_per_s: Some(2000.0),
+            workload_matched_baseline_mb_per_s: Some(1875.0),
+            ..sample_round(second, appended_mb, 600.0)
+        });
+        phases[1].rounds.push(PhaseRound {
+            workload_matched_baseline_mb_per_s: Some(937.5),
+            ..sample_round(second, polled_mb, 1000.0)
+        });
+        phases[2].rounds.push(sample_round(second, 1, 400_000.0));
+    }
     let mut synced_write_latencies = Synced::default();
     synced_write_latencies.record(Way(Method::Dsync, Wait::Sleeping), Duration::from_micros(100));
     synced_write_latencies
@@ -101,17 +98,31 @@ fn sample_results() -> RunResults {
 }
 
 fn with_report<T>(results: &RunResults, inspect: impl FnOnce(&Report<'_>) -> T) -> T {
-    let settings = Settings::for_tests();
-    let machine = Machine::default();
-    let started = UNIX_EPOCH + Duration::from_millis(1_796_035_699_500);
-    let percentiles = Percentiles::default();
     inspect(&Report {
-        settings: &settings,
-        machine: &machine,
+        settings: &Settings::for_tests(),
+        machine: &Machine::default(),
         results,
-        started_at: started,
-        percentiles,
+        started_at: UNIX_EPOCH + Duration::from_millis(1_796_035_699_500),
+        percentiles: Percentiles::default(),
     })
+}
+
+fn json_of(results: &RunResults) -> Value {
+    with_report(results, |report| report.to_json())
+}
+
+fn text_of(results: &RunResults, detail: Detail) -> String {
+    render_to_string(results, |report, out| report.print(detail, out))
+}
+
+fn warnings_on(machine: &Machine, results: &RunResults) -> Vec<String> {
+    with_report(results, |report| {
+        Report { machine, percentiles: Percentiles::default(), ..*report }.validity_warnings()
+    })
+}
+
+fn warnings_of(results: &RunResults) -> Vec<String> {
+    warnings_on(&Machine::default(), results)
 }
 
 fn render_to_string(
@@ -125,48 +136,20 @@ fn render_to_string(
 
 #[test]
 fn the_json_report_matches_the_golden_file() {
-    let mut json = with_report(&sample_results(), |report| report.to_json());
+    let mut json = json_of(&sample_results());
     // These values depend on the build.
-    assert!(json["program"]["version"].take().is_string());
-    assert!(json["program"]["optimised"].take().is_boolean());
-    // The golden file also serves as the result of an older release, which lacks this key.
-    assert!(json["program"].as_object_mut().unwrap().remove("baseline_method").unwrap().is_u64());
-    // The settings come directly from `Settings::to_json`.
-    assert_eq!(json["settings"].take(), Settings::for_tests().to_json(1_048_256));
+    json["program"]["version"] = json!("0.0.0");
+    json["program"]["optimised"] = json!(true);
     json["program"]["commit"].take();
-    json["machine"]["architecture"].take();
-    let mut golden: Value = serde_json::from_str(include_str!("golden.json")).unwrap();
-    // The golden file deliberately lacks the newer keys, because it also serves as a sample of an
-    // older release's output, so add them here. The expected summaries are computed by the code
-    // under test; `the_text_report_matches_the_golden_file` checks their values.
-    golden["append"]["limit"]["resource"] = json!("bandwidth");
-    golden["durable"]["answered_when"] = json!("durable");
-    golden["durable"]["operation"] =
-        json!("small append from a single producer, acknowledged when durable");
-    golden["machine"]["ext4_journal"] = Value::Null;
-    golden["machine"]["file_system_note"] = Value::Null;
-    for phase in ["append", "poll", "durable"] {
-        golden[phase]["equal_syncs"] = Value::Null;
-        golden[phase]["limit"]["sustained_bandwidth_share"] =
-            json!((phase == "append").then_some(1.125));
-        for round in golden[phase]["rounds"].as_array_mut().unwrap() {
-            round["with_sync_mb_per_s"] = json!((phase == "append").then_some(450.0));
-            round["ceiling_with_sync_mb_per_s"] = json!((phase == "append").then_some(600.0));
-            round["ceiling_equal_syncs_mb_per_s"] = Value::Null;
-        }
-    }
-    assert_eq!(json, with_phase_summaries(golden), "\n{json:#}");
+    json["machine"]["architecture"] = json!("x86_64");
+    assert_matches_file("src/report/golden.json", &format!("{json:#}\n"));
 }
 
 #[test]
 fn the_text_report_matches_the_golden_file() {
-    for (detail, golden) in [
-        (Detail::Brief, include_str!("golden.txt")),
-        (Detail::Full, include_str!("golden-verbose.txt")),
-    ] {
-        let text = render_to_string(&sample_results(), |report, out| report.print(detail, out));
-        assert_eq!(text, golden, "\n{text}");
-    }
+    let results = sample_results();
+    assert_matches_file("src/report/golden.txt", &text_of(&results, Detail::Brief));
+    assert_matches_file("src/report/golden-verbose.txt", &text_of(&results, Detail::Full));
 }
 
 #[test]
@@ -174,12 +157,13 @@ fn the_brief_report_marks_what_an_interrupted_run_did_not_measure() {
     let mut results = RunResults { end_reason: RunEndReason::Interrupted, ..sample_results() };
     results.phases.iter_mut().zip([1, 0, 0]).for_each(|(phase, n)| phase.rounds.truncate(n));
     let round = &mut results.phases[0].rounds[0];
-    (round.baseline_metric_value, round.synced_engine_and_baseline_mb_per_s) = (None, None);
-    let text = render_to_string(&results, |report, out| report.print(Detail::Brief, out));
+    round.baseline_metric_value = None;
+    round.burst_baseline_mb_per_s = None;
+    let text = text_of(&results, Detail::Brief);
     let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
     for expected in [
-        "append, burst 1,900 MB/s 990 ms cold poll not run",
-        "One round of 1.00 GB",
+        "append with the final sync 475 MB/s 990 ms cold poll not run",
+        "One round of 475 MB",
         "warning: The run was interrupted",
     ] {
         assert!(words.contains(expected), "{text}");
@@ -191,10 +175,10 @@ fn appends_that_keep_up_with_synced_raw_writes_are_limited_by_bandwidth() {
     let mut results = sample_results();
     for round in &mut results.phases[0].rounds {
         // This is a third of the baseline's burst, and 95 % of its rate with the final sync.
-        round.resource_usage = ResourceUsage::example_for_tests(round.bytes);
-        round.synced_engine_and_baseline_mb_per_s = Some((570.0, 600.0));
+        round.resource_usage = ResourceUsage::example_for_tests(1_000_000_000);
+        round.stats.bytes = 570_000_000;
     }
-    let limit = &with_report(&results, |report| report.to_json())["append"]["limit"];
+    let limit = &json_of(&results)["append"]["limit"];
     let percent = |key: &str| (limit[key].as_f64().unwrap() * 100.0).round();
     assert_eq!((percent("bandwidth_share"), percent("sustained_bandwidth_share")), (33.0, 95.0));
     for shown in with_report(&results, render_text_and_html) {
@@ -207,13 +191,13 @@ fn each_row_and_its_limit_use_the_fastest_baseline() {
     let mut results = sample_results();
     for round in &mut results.phases[0].rounds {
         // The device writes 100 % of the burst's baseline, and 25 % of the fastest one.
-        round.resource_usage = ResourceUsage::example_for_tests(3 * round.bytes);
-        round.same_sync_rate_baseline = Some(crate::results::SameSyncRateBaseline {
+        round.resource_usage = ResourceUsage::example_for_tests(3_000_000_000);
+        round.same_sync_rate_baseline = Some(SameSyncRateBaseline {
             raw_io_mb_per_s: 8000.0,
             raw_io_syncs: 9,
-            raw_io_bytes: round.bytes,
+            raw_io_bytes: round.stats.bytes,
             engine_syncs: 9,
-            engine_bytes: round.bytes,
+            engine_bytes: round.stats.bytes,
             capped: false,
         });
         round.use_fastest_baselines();
@@ -222,16 +206,16 @@ fn each_row_and_its_limit_use_the_fastest_baseline() {
         round.workload_matched_baseline_mb_per_s = Some(1800.0);
         round.use_fastest_baselines();
     }
-    let json = with_report(&results, |report| report.to_json());
-    assert_eq!(json["append"]["summary"]["with_sync"]["baseline"], 8000.0);
+    let json = json_of(&results);
+    assert_eq!(json["append"]["ceiling"], 8000.0);
     assert_eq!(json["append"]["limit"]["resource"], "unknown");
-    assert_eq!(json["poll"]["summary"]["raw"]["share"], 0.5);
+    assert_eq!(json["ratio"]["poll"], 0.5);
 }
 
 #[test]
 fn the_csv_time_series_matches_the_golden_file() {
     let text = render_to_string(&sample_results(), |report, out| report.write_csv(out));
-    assert_eq!(text, include_str!("golden.csv"), "\n{text}");
+    assert_matches_file("src/report/golden.csv", &text);
 }
 
 /// Parses a log with HdrHistogram's own reader. Returns the tag, start, length and histogram of
@@ -255,11 +239,11 @@ fn the_histogram_log_is_readable_by_the_hdrhistogram_parser() {
     // A round of 2.5 s that is slow in its last half second.
     let start = Instant::now();
     let at = |ms| start + Duration::from_millis(ms);
-    (round.start_time_in_run, round.elapsed) =
-        (Duration::from_secs(10), Duration::from_millis(2500));
-    round.latency_by_second = PerSecondLatencies::new(start);
-    round.latency_by_second.record(at(100), Duration::from_millis(7));
-    round.latency_by_second.record(at(2400), Duration::from_millis(900));
+    round.start_time_in_run = Duration::from_secs(10);
+    set_elapsed(round, Duration::from_millis(2500));
+    round.stats.latency_by_second = PerSecondLatencies::new(start);
+    round.stats.latency_by_second.record(at(100), Duration::from_millis(7));
+    round.stats.latency_by_second.record(at(2400), Duration::from_millis(900));
     let text = render_to_string(&results, |report, out| report.write_hdr_histogram_log(out));
     let head: Vec<&str> = text.lines().take_while(|line| line.starts_with('#')).collect();
     assert_eq!(
@@ -298,23 +282,22 @@ fn the_histogram_log_is_readable_by_the_hdrhistogram_parser() {
 fn an_open_loop_reports_response_time_as_latency_alongside_service_time() {
     let mut results = sample_results();
     let phase = &mut results.phases[0];
-    phase.pacing = crate::results::Pacing::OpenLoop { operations_per_s: 1000.0 };
+    phase.pacing = Pacing::OpenLoop { operations_per_s: 1000.0 };
     // The load generator stalled for a second, so every operation started late.
     for round in &mut phase.rounds {
         let mut late = Latency::default();
         (1..=1000).for_each(|ms| late.record(Duration::from_millis(1000 + ms)));
-        round.response_time = Some(late);
+        round.stats.response_time = Some(late);
     }
-    let json = with_report(&results, |report| report.to_json());
+    let json = json_of(&results);
     assert_eq!(
         (&json["append"]["loop"], &json["poll"]["loop"]),
         (&json!("open"), &json!("closed"))
     );
     assert_eq!(json["append"]["scheduled_operations_per_s"], 1000.0);
     let p50 = |key: &str| json["append"][key]["p50"].as_f64().unwrap();
-    assert_eq!(p50("latency_us"), p50("response_latency_us"));
-    assert!(p50("response_latency_us") > 1_400_000.0 && p50("service_latency_us") < 600_000.0);
-    assert!(json["poll"]["response_latency_us"].is_null());
+    assert!(p50("latency_us") > 1_400_000.0 && p50("service_latency_us") < 600_000.0);
+    assert!(json["poll"]["service_latency_us"].is_null());
 
     let tags: Vec<String> = parse_hdr_log(&render_to_string(&results, |report, out| {
         report.write_hdr_histogram_log(out)
@@ -323,7 +306,7 @@ fn an_open_loop_reports_response_time_as_latency_alongside_service_time() {
     .map(|(tag, ..)| tag)
     .collect();
     assert_eq!(tags[..4], ["append", "append.service", "poll", "durable"]);
-    let text = render_to_string(&results, |report, out| report.print(Detail::Full, out));
+    let text = text_of(&results, Detail::Full);
     assert!(text.contains("from its intended start") && text.contains("real start"), "{text}");
 }
 
@@ -331,9 +314,9 @@ fn an_open_loop_reports_response_time_as_latency_alongside_service_time() {
 fn a_round_shorter_than_50_ms_causes_a_warning() {
     let text_with_round_of_ms = |ms| {
         let mut results = sample_results();
-        results.phases[1].rounds[2].elapsed = Duration::from_millis(ms);
-        let text = render_to_string(&results, |report, out| report.print(Detail::Full, out));
-        let json = with_report(&results, |report| report.to_json());
+        set_elapsed(&mut results.phases[1].rounds[2], Duration::from_millis(ms));
+        let text = text_of(&results, Detail::Full);
+        let json = json_of(&results);
         assert_eq!(json["doubts"].as_array().unwrap().len(), text.matches("too short").count());
         text
     };
@@ -345,7 +328,7 @@ fn a_round_shorter_than_50_ms_causes_a_warning() {
 #[test]
 fn the_short_round_warning_names_the_setting_that_limited_the_round() {
     let mut results = sample_results();
-    results.phases[1].rounds[2].elapsed = Duration::from_millis(49);
+    set_elapsed(&mut results.phases[1].rounds[2], Duration::from_millis(49));
     for (duration, advice) in [
         (None, "Raise --total."),
         (Some(Duration::from_millis(1)), "Raise --duration."),
@@ -368,7 +351,7 @@ fn a_baseline_that_varies_between_rounds_causes_a_warning() {
         results.phases[1].rounds = baselines
             .map(|baseline| PhaseRound { baseline_metric_value: Some(baseline), ..sample.clone() })
             .into();
-        with_report(&results, |report| report.validity_warnings())
+        warnings_of(&results)
     };
     let swung = warnings([1000.0, 500.0, 1500.0, 1000.0, 400.0]);
     assert!(swung.len() == 1 && swung[0].contains("baseline of poll varied by 50 %"), "{swung:?}");
@@ -381,9 +364,9 @@ fn a_varying_burst_of_the_baseline_causes_no_warning() {
     let mut results = sample_results();
     let sample = results.phases[0].rounds[0].clone();
     results.phases[0].rounds = [1000.0, 500.0, 1500.0, 1000.0, 400.0]
-        .map(|burst| PhaseRound { baseline_metric_value: Some(burst), ..sample.clone() })
+        .map(|burst| PhaseRound { burst_baseline_mb_per_s: Some(burst), ..sample.clone() })
         .into();
-    assert_eq!(with_report(&results, |report| report.validity_warnings()), [""; 0]);
+    assert_eq!(warnings_of(&results), [""; 0]);
 }
 
 #[test]
@@ -398,8 +381,9 @@ fn throughput_that_drifts_during_a_round_causes_a_warning() {
             let rate = mb_per_s[(interval * 3 / (seconds * 10)) as usize];
             series.record(start + Duration::from_millis(interval * 100), rate * 100_000, 1);
         }
-        (round.elapsed, round.throughput_series) = (Duration::from_secs(seconds), series);
-        with_report(&results, |report| report.validity_warnings())
+        set_elapsed(round, Duration::from_secs(seconds));
+        round.stats.throughput_series = series;
+        warnings_of(&results)
     };
     let warnings =
         |mb_per_s, seconds| paced(Pacing::ClosedLoop { outstanding: 1 }, mb_per_s, seconds);
@@ -415,16 +399,16 @@ fn throughput_that_drifts_during_a_round_causes_a_warning() {
 
 #[test]
 fn falling_behind_the_schedule_causes_a_warning() {
-    // The sample has 1000 acknowledgements in 750 ms, which is 1333 per second.
+    // The sample has 3000 acknowledgements in 750 ms, which is 4000 per second.
     let warnings = |operations_per_s| {
         let mut results = sample_results();
         results.phases[0].pacing = Pacing::OpenLoop { operations_per_s };
-        with_report(&results, |report| report.validity_warnings())
+        warnings_of(&results)
     };
-    assert!(warnings(1400.0).is_empty());
-    let behind = warnings(3000.0);
+    assert!(warnings(4200.0).is_empty());
+    let behind = warnings(9000.0);
     assert!(
-        behind[0].contains("3000 operations per second were scheduled and 1333 acknowledged"),
+        behind[0].contains("9000 operations per second were scheduled and 4000 acknowledged"),
         "{behind:?}"
     );
 }
@@ -435,25 +419,14 @@ fn durable_appends_without_a_device_flush_cause_a_warning() {
         let mut results = sample_results();
         for round in &mut results.phases[2].rounds {
             round.resource_usage = ResourceUsage::example_for_tests(1);
-            round.resource_usage.device.as_mut().unwrap().flushes = flushes;
+            round.resource_usage.device_flushes = Some(flushes);
         }
         let device = crate::machine::Device {
             write_cache: write_cache.map(str::to_owned),
             fua_support_flag: fua,
             ..crate::machine::Device::default()
         };
-        let machine = Machine { device: Some(device), ..Machine::default() };
-        let settings = Settings::for_tests();
-        let started = UNIX_EPOCH;
-        let percentiles = Percentiles::default();
-        Report {
-            settings: &settings,
-            machine: &machine,
-            results: &results,
-            started_at: started,
-            percentiles,
-        }
-        .validity_warnings()
+        warnings_on(&Machine { device: Some(device), ..Machine::default() }, &results)
     };
     let reported = warnings(Some("write back"), Some(0), 0);
     assert!(reported.len() == 1 && reported[0].contains("was not durable"), "{reported:?}");
@@ -465,39 +438,12 @@ fn durable_appends_without_a_device_flush_cause_a_warning() {
     assert!(warnings(None, None, 0).is_empty());
 }
 
-/// Removing or moving one of these keys would break users' scripts.
-#[test]
-fn the_json_has_the_keys_that_scripts_rely_on() {
-    let json = with_report(&sample_results(), |report| report.to_json());
-    assert_eq!(json["schema"], 1);
-    assert!(json["machine"].is_object());
-    for phase in ["append", "poll", "durable"] {
-        for key in ["mb_per_s", "messages_per_s"] {
-            assert!(json[phase][key].is_number(), "{phase}.{key}");
-        }
-        for key in ["p50", "p90", "p99", "p999", "max"] {
-            assert!(json[phase]["latency_us"][key].is_number(), "{phase}.latency_us.{key}");
-        }
-    }
-    for key in ["write_mb_per_s", "read_mb_per_s", "sync_write_p50_us"] {
-        assert!(json["ceiling"][key].is_number(), "ceiling.{key}");
-    }
-    for key in ["append", "poll", "durable_p50"] {
-        assert!(json["ratio"][key].is_number(), "ratio.{key}");
-    }
-    // A ratio is the engine's result divided by the baseline's, so lower is better for latency.
-    assert_eq!(
-        (&json["ratio"]["append"], &json["ratio"]["durable_p50"]),
-        (&json!(0.9), &json!(1.4))
-    );
-}
-
 #[test]
 fn a_phase_that_did_not_run_is_null_in_the_json() {
     let mut results = sample_results();
     results.phases.pop();
     results.synced_write_latencies = Synced::default();
-    let json = with_report(&results, |report| report.to_json());
+    let json = json_of(&results);
     for pointer in [
         "/durable",
         "/ratio/durable_p50",
@@ -515,16 +461,11 @@ fn a_phase_that_did_not_run_is_null_in_the_json() {
 fn a_run_without_a_complete_round_reports_null_results() {
     let results = RunResults {
         phases: Settings::for_tests().phases(None),
-        synced_write_latencies: Synced::default(),
-        granted_io_features: None,
-        matched_baseline_file_count: None,
-        device_iops: None,
         mean_batch_bytes: 1,
-        completed_rounds: 0,
         end_reason: RunEndReason::Interrupted,
-        notes: Vec::new(),
+        ..RunResults::default()
     };
-    let json = with_report(&results, |report| report.to_json());
+    let json = json_of(&results);
     assert_eq!(json["ratio"], json!({ "append": null, "poll": null, "durable_p50": null }));
     for pointer in ["/append", "/poll", "/durable", "/ceiling/write_mb_per_s"] {
         assert_eq!(json.pointer(pointer), Some(&Value::Null), "{pointer}");
@@ -554,10 +495,7 @@ fn json_numbers_are_non_negative_and_time_keys_include_a_unit() {
             _ => {}
         }
     }
-    assert_non_negative_and_times_have_units(
-        "",
-        &with_report(&sample_results(), |report| report.to_json()),
-    );
+    assert_non_negative_and_times_have_units("", &json_of(&sample_results()));
 }
 
 #[test]
@@ -573,15 +511,15 @@ fn the_saturated_resource_is_reported_as_the_bottleneck() {
     ] {
         let mut results = sample_results();
         for round in &mut results.phases[0].rounds {
-            round.elapsed = Duration::from_millis(elapsed_ms);
+            set_elapsed(round, Duration::from_millis(elapsed_ms));
             round.resource_usage = ResourceUsage::example_for_tests(mb * 1_000_000);
-            round.resource_usage.device.as_mut().unwrap().writes = writes;
-            round.resource_usage.busiest_thread_cpu_time = Some(Duration::from_millis(thread_ms));
+            round.resource_usage.device_writes = Some(writes);
+            round.resource_usage.busiest_thread_cpu_s = Some(f64::from(thread_ms) / 1e3);
         }
-        let limit = &with_report(&results, |report| report.to_json())["append"]["limit"];
+        let limit = &json_of(&results)["append"]["limit"];
         assert_eq!(limit["resource"], expected, "{limit}");
         results.phases[0].pacing = Pacing::ClosedLoop { outstanding: 1 };
-        let lone = &with_report(&results, |report| report.to_json())["append"]["limit"];
+        let lone = &json_of(&results)["append"]["limit"];
         assert_eq!(lone["resource"], expected.replace("cpu", "unknown"), "{lone}");
     }
 }
@@ -590,33 +528,38 @@ fn the_saturated_resource_is_reported_as_the_bottleneck() {
 fn a_busy_machine_causes_a_warning() {
     let warnings = |cpu_utilisation| {
         let load = Some(crate::machine::BackgroundCpuLoad { cpu_utilisation, load_average: 15.0 });
-        let machine = &Machine { background_load: load, ..Machine::default() };
-        let percentiles = Percentiles::default();
-        with_report(&sample_results(), |report| {
-            Report { machine, percentiles, ..*report }.validity_warnings()
-        })
+        warnings_on(&Machine { background_load: load, ..Machine::default() }, &sample_results())
     };
     assert!(warnings(0.5).concat().contains("CPUs 50 % used"));
     assert!(warnings(0.0).is_empty());
 }
 
 #[test]
-fn a_printed_percentage_is_the_quotient_of_the_printed_rates() {
+fn a_printed_percentage_and_the_stored_ratio_are_the_quotient_of_the_printed_rates() {
     let mut results = sample_results();
     // The median of the rounds' ratios is 50 %, whereas the ratio of the medians (713 / 739) is
     // 96.5 %.
-    let pairs = [(300.0, 600.0), (713.0, 1470.0), (900.0, 739.0)];
-    for (round, (engine, baseline)) in results.phases[0].rounds.iter_mut().zip(pairs) {
-        (
-            round.engine_metric_value,
-            round.baseline_metric_value,
-            round.workload_matched_baseline_mb_per_s,
-        ) = (engine, Some(baseline), Some(baseline));
+    let pairs = [(300, 600.0), (713, 1470.0), (900, 739.0)];
+    for (round, (megabytes, baseline)) in results.phases[0].rounds.iter_mut().zip(pairs) {
+        round.stats.bytes = megabytes * 1_000_000;
+        round.baseline_metric_value = Some(baseline);
     }
-    let text = render_to_string(&results, |report, out| report.print(Detail::Full, out));
-    assert!(text.contains("713 MB/s, 96.5 % of raw (sequential write: 739 MB/s)"), "{text}");
-    assert!(text.contains("96.5 % of matched (739 MB/s)"), "{text}");
-    assert_eq!(with_report(&results, |report| report.to_json())["ratio"]["append"], 0.5);
+    let words = Vec::from_iter(text_of(&results, Detail::Brief).split_whitespace()).join(" ");
+    assert!(words.contains("final sync 713 MB/s 739 MB/s 96.5 %"), "{words}");
+    let json = json_of(&results);
+    assert_eq!(json["append"]["mb_per_s"], 713.0);
+    assert_eq!(json["ceiling"]["write_mb_per_s"], 739.0);
+    assert_eq!(json["ratio"]["append"], 713.0 / 739.0);
+}
+
+#[test]
+fn the_interval_of_a_ratio_omits_rounds_without_a_baseline() {
+    let mut phase = sample_results().phases.remove(1);
+    phase.rounds = vec![phase.rounds[1].clone(); 7];
+    phase.rounds[6].baseline_metric_value = None;
+    assert_eq!(phase.baseline_ratio_confidence_interval(), Some((0.9, 0.9)));
+    phase.rounds[5].baseline_metric_value = None;
+    assert_eq!(phase.baseline_ratio_confidence_interval(), None);
 }
 
 /// Returns the text report and the HTML page, with non-breaking spaces replaced by ordinary ones.
@@ -628,7 +571,7 @@ fn render_text_and_html(report: &Report<'_>) -> [String; 2] {
 
 #[test]
 fn the_html_page_headlines_the_synced_rate_and_labels_the_unsynced_rate_as_burst() {
-    let mut results = sample_results();
+    let results = sample_results();
     let [_, page] = with_report(&results, render_text_and_html);
     for words in [
         "append with the final sync</h3><div class=\"big\">450 <small>MB/s",
@@ -639,19 +582,14 @@ fn the_html_page_headlines_the_synced_rate_and_labels_the_unsynced_rate_as_burst
     ] {
         assert!(page.contains(words), "{words}");
     }
-    results.phases[0]
-        .rounds
-        .iter_mut()
-        .for_each(|round| round.synced_engine_and_baseline_mb_per_s = None);
-    let [text, page] = with_report(&results, render_text_and_html);
-    assert!(text.contains("append   burst: 1,800") && page.contains("<h3>append, burst</h3>"));
 }
 
 #[test]
 fn reports_state_how_often_the_engine_and_the_baseline_synced() {
-    for (syncs, counts) in [
-        (0, "engine 0 in 6.00 GB, raw 0 in 3.00 GB"),
-        (2, "engine 12 in 6.00 GB, raw 6 in 3.00 GB"),
+    for (syncs, capped, counts) in [
+        (0, false, "engine 0 in 6.00 GB, raw 0 in 3.00 GB"),
+        (2, false, "engine 12 in 6.00 GB, raw 6 in 3.00 GB"),
+        (2, true, "raw that syncs once per --ceiling-block"),
     ] {
         let mut results = sample_results();
         for round in &mut results.phases[0].rounds {
@@ -661,13 +599,13 @@ fn reports_state_how_often_the_engine_and_the_baseline_synced() {
                 raw_io_bytes: 1_000_000_000,
                 engine_syncs: 2 * syncs,
                 engine_bytes: 2_000_000_000,
-                capped: false,
+                capped,
             });
         }
         for shown in with_report(&results, render_text_and_html) {
             assert!(shown.contains(counts), "{shown}");
             let sentence = "Appends reach 90 % of raw that syncs as often (500 MB/s).";
-            assert_eq!(shown.contains(sentence), syncs > 0);
+            assert_eq!(shown.contains(sentence), syncs > 0 && !capped);
         }
     }
 }

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::headline::{Headline, findings};
 use super::{Detail, Report};
 use crate::run::RunEndReason;
+use crate::table::format_table;
 use crate::units::{format_percent, format_short_quantity, format_time};
 
 impl Report<'_> {
@@ -26,34 +27,26 @@ impl Report<'_> {
     }
 
     fn print_table(&self, run: &Value, out: &mut dyn Write) -> io::Result<()> {
-        let mut print_row = |title: &str, [engine, raw, share, p99]: [&str; 4]| {
-            let row = format!("{title:<26} {engine:>13} {raw:>13} {share:>10} {p99:>10}");
-            writeln!(out, "{}", row.trim_end())
-        };
-        print_row("", ["Corelog", "raw I/O", "of raw", "p99"])?;
-        for phase in &self.results.phases {
+        let rows = self.results.phases.iter().map(|phase| {
             let Headline { title, unit, engine, raw, p99_us } = Headline::of_phase(run, phase.name);
-            let cells = [
-                Some(engine.map_or("not run".to_owned(), |it| format_short_quantity(it, unit))),
-                raw.as_ref().map(|raw| format_short_quantity(raw.baseline, unit)),
-                raw.map(|raw| format_percent(raw.fraction)),
-                p99_us.map(format_time),
-            ];
-            print_row(title, cells.each_ref().map(|cell| cell.as_deref().unwrap_or_default()))?;
-        }
-        Ok(())
+            [
+                title.to_owned(),
+                engine.map_or("not run".to_owned(), |it| format_short_quantity(it, unit)),
+                raw.as_ref().map(|it| format_short_quantity(it.baseline, unit)).unwrap_or_default(),
+                raw.map(|raw| format_percent(raw.fraction)).unwrap_or_default(),
+                p99_us.map(format_time).unwrap_or_default(),
+            ]
+        });
+        writeln!(out, "{}", format_table(["", "Corelog", "raw I/O", "of raw", "p99"], 0, rows))
     }
 
     /// Returns what a reader must know to interpret the table.
     fn setup_lines(&self, run: &Value) -> Vec<String> {
         let Report { settings, machine, results, .. } = self;
         let counts = results.phases.iter().map(|phase| phase.rounds.len());
-        let rounds = match counts.max().unwrap_or(0) {
-            1 => "One round".to_owned(),
-            count => format!("Medians of {count} rounds"),
-        };
+        let rounds = describe_rounds(counts.max().unwrap_or(0));
         let load = self.phase("append").and_then(|phase| phase.rounds.first()).map(|round| {
-            let bytes = HumanBytes(round.bytes);
+            let bytes = HumanBytes(round.stats.bytes);
             let batch = HumanBytes(results.mean_batch_bytes);
             format!(" of {bytes} in batches of {batch}")
         });
@@ -100,4 +93,8 @@ impl Report<'_> {
 /// Prints the lines after an empty one, unless there are none.
 fn print_paragraph(lines: &[String], out: &mut dyn Write) -> io::Result<()> {
     if lines.is_empty() { Ok(()) } else { writeln!(out, "\n{}", lines.join("\n")) }
+}
+
+pub(crate) fn describe_rounds(count: usize) -> String {
+    if count <= 1 { "One round".to_owned() } else { format!("Medians of {count} rounds") }
 }

@@ -10,11 +10,10 @@ use super::summary::{
     BaselineComparison, PhaseSummary, sync_counts_line, unsynced_rate_label_prefix,
 };
 use crate::latency::Latency;
-use crate::raw_io::sweep::{describe_kernel_features, write_fio_huge_page_hint};
+use crate::raw_io::sweep::KernelFeaturesJson;
 use crate::results::{Phase, PhaseMetric};
 use crate::size;
 use crate::units::{format_number, format_percent, format_quantity, format_time};
-use crate::usage::ResourceUsage;
 
 impl Report<'_> {
     pub(super) fn print_details(&self, run: &Value, out: &mut dyn Write) -> io::Result<()> {
@@ -29,16 +28,14 @@ impl Report<'_> {
             results.completed_rounds,
         )?;
         if let Some(granted) = results.granted_io_features {
-            writeln!(
-                out,
+            let heading = format!(
                 "raw I/O baseline: rings {}, requests {} x {} each, O_DIRECT, new preallocated \
-                 files; {}",
+                 files;",
                 settings.baseline_shape.rings,
                 settings.baseline_shape.depth,
                 size::format_block_size(settings.baseline_shape.block as u64),
-                describe_kernel_features(granted),
-            )?;
-            write_fio_huge_page_hint(out, granted)?;
+            );
+            KernelFeaturesJson::from(granted).print(&heading, out)?;
         }
         if let Some(files) = results.matched_baseline_file_count {
             let work = "every byte copied before a write and checksummed after a read";
@@ -94,16 +91,13 @@ impl Report<'_> {
     }
 
     fn print_bottleneck(&self, out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
-        let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.resource_usage));
-        let operations = match used.and_then(|used| used.device_operations_per_s()) {
+        let operations = match phase.usage().device_operations_per_s() {
             Some(rate) => format!("{} device operations/s", format_number(rate)),
             None => "no device counters".to_owned(),
         };
         writeln!(out, "{:<8} {operations}; {}", "", self.utilisation(phase).describe())
     }
-}
 
-impl Report<'_> {
     /// Describes a phase's raw I/O baseline. For synced writes, this includes the sync method.
     fn describe_baseline(&self, phase: &Phase) -> String {
         let (method, synced) = self.results.synced_write_latencies.best();
@@ -121,31 +115,29 @@ impl Report<'_> {
             // The sample count shows how reliable the percentiles are.
             writeln!(out, "{:<8} {line} per {what} ({count} samples)", "")
         };
-        let Some(response) = phase.response_time() else {
+        if !phase.is_open_loop() {
             return line(out, &phase.service_time(), phase.operation_description);
-        };
-        line(out, &response, &format!("{}, from its intended start", phase.operation_description))?;
+        }
+        line(
+            out,
+            &phase.user_visible_latency(),
+            &format!("{}, from its intended start", phase.operation_description),
+        )?;
         line(out, &phase.service_time(), "operation, from its real start (service time)")
     }
 }
 
 /// Prints the phase's resource usage, omitting unknown values.
 fn print_resource_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
-    let Some(used) = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.resource_usage))
-    else {
-        return Ok(());
-    };
+    let used = phase.usage();
     let mut parts = Vec::new();
-    if let (Some(percent), Some(cpu)) = (used.cpu_percent(), used.total_cpu_time()) {
+    if let (Some(percent), Some(cpu)) = (used.cpu_percent(), used.cpu_s()) {
         let operations = phase.service_time().count().max(1);
         let cost = match used.cpu_s_per_gb(phase.bytes()) {
             Some(per_gb) if phase.metric == PhaseMetric::MbPerS => {
                 format!("{} s/GB", format_number(per_gb))
             }
-            _ => format!(
-                "{} per operation",
-                format_time(cpu.as_secs_f64() * 1e6 / operations as f64)
-            ),
+            _ => format!("{} per operation", format_time(cpu * 1e6 / operations as f64)),
         };
         parts.push(format!("CPU {} % of a core, {cost}", format_number(percent)));
     }

@@ -5,13 +5,11 @@ use std::time::Duration;
 use super::Report;
 use super::headline::has_meaningful_share;
 use crate::machine::{BackgroundCpuLoad, Mount};
-use crate::results::{
-    IntervalTotals, MEANINGFUL_PHASE_DURATION_MIN, Pacing, Phase, PhaseMetric, PhaseRound,
-};
+use crate::results::{IntervalTotals, MEANINGFUL_PHASE_DURATION_MIN, Pacing, Phase, PhaseMetric};
 use crate::run::RunEndReason;
 use crate::stats::{mb_per_s, median};
 use crate::units::{format_number, format_time};
-use crate::usage::{ResourceUsage, STEADY_LAPS};
+use crate::usage::STEADY_LAPS;
 
 /// A warning is given if the raw I/O baseline varies between rounds by more than this fraction. The
 /// variation is the median absolute deviation divided by the median.
@@ -80,7 +78,8 @@ impl Report<'_> {
     }
 
     fn did_disk_space_end_appends_early(&self, duration: Duration) -> bool {
-        let is_short = |phase: &Phase| phase.rounds.iter().any(|round| round.elapsed < duration);
+        let is_short =
+            |phase: &Phase| phase.rounds.iter().any(|round| round.stats.elapsed() < duration);
         self.results.end_reason != RunEndReason::Interrupted
             && self.phase("append").is_some_and(is_short)
     }
@@ -102,7 +101,7 @@ impl Report<'_> {
         let throughput =
             self.results.phases.iter().filter(|phase| phase.metric == PhaseMetric::MbPerS);
         let rounds = throughput
-            .flat_map(|phase| phase.rounds.iter().map(|round| (round.elapsed, phase.name)));
+            .flat_map(|phase| phase.rounds.iter().map(|round| (round.stats.elapsed(), phase.name)));
         let (shortest, name) = rounds.min()?;
         (shortest < MEANINGFUL_PHASE_DURATION_MIN).then(|| {
             format!(
@@ -119,8 +118,7 @@ impl Report<'_> {
         let needs_flush = device.write_cache.as_deref() == Some("write back")
             && device.fua_support_flag.is_some_and(|fua| fua == 0);
         let phase = self.phase("durable").filter(|_| needs_flush)?;
-        let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.resource_usage))?;
-        let flushes = used.device?.flushes;
+        let flushes = phase.usage().device_flushes?;
         (flushes == 0 && phase.messages() > 0).then(|| {
             format!(
                 "The durable phase completed without flushing the device's write-back cache, so \
@@ -149,17 +147,17 @@ fn few_journal_wraparounds_warning(phase: &Phase, length_setting: &str) -> Optio
 
 /// Warns if the throughput changed during a round, which makes its average unrepresentative.
 fn unsteady_throughput_warning(phase: &Phase, length_setting: &str) -> Option<String> {
-    let longest = phase.rounds.iter().max_by_key(|round| round.elapsed)?;
+    let longest =
+        phase.rounds.iter().map(|round| &round.stats).max_by_key(|stats| stats.elapsed())?;
     // In an open loop the schedule determines the throughput; see `behind_schedule_warning`.
-    let is_closed = matches!(phase.pacing, Pacing::ClosedLoop { .. });
-    if !is_closed
+    if phase.is_open_loop()
         || phase.metric != PhaseMetric::MbPerS
-        || longest.elapsed < THROUGHPUT_DRIFT_CHECK_DURATION_MIN
+        || longest.elapsed() < THROUGHPUT_DRIFT_CHECK_DURATION_MIN
     {
         return None;
     }
-    let third = longest.elapsed / 3;
-    let slots: Vec<_> = longest.throughput_series.intervals(longest.elapsed).collect();
+    let third = longest.elapsed() / 3;
+    let slots: Vec<_> = longest.throughput_series.intervals(longest.elapsed()).collect();
     let rate = |slots: &[(Duration, Duration, IntervalTotals)]| {
         let bytes = slots.iter().map(|(.., slot)| slot.bytes).sum();
         mb_per_s(bytes, slots.iter().map(|(_, len, _)| *len).sum())
@@ -203,13 +201,8 @@ fn behind_schedule_warning(phase: &Phase) -> Option<String> {
 
 /// Warns if the raw I/O baseline varied so much between rounds that ratios to it are unreliable.
 fn unsteady_baseline_warning(phase: &Phase, more_rounds: &str) -> Option<String> {
-    let shown_baseline = |round: &PhaseRound| {
-        round
-            .synced_engine_and_baseline_mb_per_s
-            .map(|(_, raw)| raw)
-            .or(round.baseline_metric_value)
-    };
-    let baselines: Vec<f64> = phase.rounds.iter().filter_map(shown_baseline).collect();
+    let baselines: Vec<f64> =
+        phase.rounds.iter().filter_map(|round| round.baseline_metric_value).collect();
     if baselines.len() < BASELINE_DEVIATION_CHECK_ROUNDS_MIN || !has_meaningful_share(phase.name) {
         return None;
     }

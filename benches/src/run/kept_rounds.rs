@@ -3,11 +3,12 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
 
 use corelog_cli::units::HumanBytes;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::content::{Content, Sizes};
 use crate::interrupt::Interrupt;
@@ -16,20 +17,28 @@ use crate::phases::RoundContext;
 use crate::phases::phase_stats::PhaseStats;
 use crate::phases::plan::SentBatchCounts;
 use crate::phases::segment_verification::{self, TopicToVerify, topic_dir};
-use crate::report::{self, build_info_json, end_reason_name};
-use crate::run::RunEndReason;
+use crate::report::ProgramJson;
+use crate::report::schema::SchemaVersion;
+use crate::run::{RunEndReason, Settings};
 use crate::run_error::RunError;
 use crate::stats::mb_per_s;
 use crate::work_dir::WorkDir;
 
 /// The expected contents of one kept round's files.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeptRoundRecord {
+    schema: u64,
     pub(crate) round: u32,
-    pub(crate) seed: u64,
-    pub(crate) batch_sizes: Sizes,
-    pub(crate) has_retention: bool,
-    pub(crate) sent: SentBatchCounts,
+    seed: u64,
+    /// The bounds of a half-open range, like `message_bytes`.
+    batch_messages: (u32, u32),
+    message_bytes: (usize, usize),
+    /// Only the contents with 0 headers and 100 % entropy can be generated, and so verified.
+    user_headers: u16,
+    entropy_percent: u8,
+    has_retention: bool,
+    #[serde(rename = "batches")]
+    sent: SentBatchCounts,
 }
 
 /// The number of partitions that are read concurrently.
@@ -39,11 +48,31 @@ const READER_THREADS: u32 = 2;
 const RECORD_VERSION: u64 = 1;
 
 impl KeptRoundRecord {
+    pub(crate) fn new(settings: &Settings, round: u32, sent: SentBatchCounts) -> KeptRoundRecord {
+        let Sizes { messages, payload } = &settings.batch_sizes;
+        KeptRoundRecord {
+            schema: RECORD_VERSION,
+            round,
+            seed: settings.seed,
+            batch_messages: (messages.start, messages.end),
+            message_bytes: (payload.start, payload.end),
+            user_headers: 0,
+            entropy_percent: 100,
+            has_retention: settings.log.has_retention(),
+            sent,
+        }
+    }
+
+    fn batch_sizes(&self) -> Sizes {
+        let KeptRoundRecord { batch_messages: messages, message_bytes: payload, .. } = *self;
+        Sizes { messages: messages.0..messages.1, payload: payload.0..payload.1 }
+    }
+
     /// Writes the record and syncs it, because it must survive a power cut.
     pub(crate) fn save(&self, work_dir: &WorkDir) -> Result<(), RunError> {
         let path = work_dir.contents_dir()?.join(format!("round-{}.json", self.round));
         let failed = |source| file_error("writing", &path, source);
-        fs::write(&path, format!("{:#}\n", self.to_json())).map_err(failed)?;
+        fs::write(&path, format!("{:#}\n", json!(self))).map_err(failed)?;
         fs::File::open(&path).and_then(|file| file.sync_all()).map_err(failed)?;
         Ok(work_dir.settle()?)
     }
@@ -57,11 +86,8 @@ impl KeptRoundRecord {
         }
         for entry in fs::read_dir(&dir).map_err(|source| file_error("reading", &dir, source))? {
             let path = entry.map_err(|source| file_error("reading", &dir, source))?.path();
-            let text = fs::read(&path).map_err(|source| file_error("reading", &path, source))?;
-            let record =
-                serde_json::from_slice(&text).ok().as_ref().and_then(KeptRoundRecord::from_json);
-            let invalid = || io::Error::from(io::ErrorKind::InvalidData);
-            all.push(record.ok_or_else(|| file_error("reading", &path, invalid()))?);
+            let record = fs::read(&path).and_then(|text| KeptRoundRecord::parse(&text));
+            all.push(record.map_err(|source| file_error("reading", &path, source))?);
         }
         all.sort_by_key(|record| record.round);
         Ok(all)
@@ -74,7 +100,7 @@ impl KeptRoundRecord {
         interrupt: &Interrupt,
         live: &LiveCounters,
     ) -> Result<PhaseStats, RunError> {
-        let content = Content::of(self.seed, &self.batch_sizes)?;
+        let content = Content::of(self.seed, &self.batch_sizes())?;
         let context = RoundContext {
             content: &content,
             round: self.round,
@@ -93,124 +119,80 @@ impl KeptRoundRecord {
         segment_verification::verify_segment_files(context, topic)
     }
 
-    fn to_json(&self) -> Value {
-        let partitions = 0..self.sent.partition_count();
-        let sent: Vec<&[u32]> = partitions.map(|one| self.sent.counts_by_producer(one)).collect();
-        json!({
-            "schema": RECORD_VERSION,
-            "round": self.round,
-            "seed": self.seed,
-            "batch_messages": [self.batch_sizes.messages.start, self.batch_sizes.messages.end],
-            "message_bytes": [self.batch_sizes.payload.start, self.batch_sizes.payload.end],
-            "user_headers": 0,
-            "entropy_percent": 100,
-            "has_retention": self.has_retention,
-            "batches": sent,
-        })
-    }
-
-    /// Returns None if `json` is not a valid record of the current version.
-    fn from_json(json: &Value) -> Option<KeptRoundRecord> {
-        let number = |pointer: &str| json.pointer(pointer).and_then(Value::as_u64);
-        if number("/schema")? != RECORD_VERSION {
-            return None;
+    /// Fails unless `text` is a valid record of the current version.
+    fn parse(text: &[u8]) -> io::Result<KeptRoundRecord> {
+        let record: KeptRoundRecord = serde_json::from_slice(text)?;
+        if (record.schema, record.user_headers, record.entropy_percent) != (RECORD_VERSION, 0, 100)
+        {
+            return Err(io::Error::other("only the version that kept these files can verify them"));
         }
-        let u32_at = |pointer: &str| number(pointer).and_then(|number| u32::try_from(number).ok());
-        let usize_at =
-            |pointer: &str| number(pointer).and_then(|number| usize::try_from(number).ok());
-        let row = |row: &Value| -> Option<Vec<u32>> {
-            let batches = row.as_array()?.iter();
-            batches.map(|one| one.as_u64().and_then(|one| u32::try_from(one).ok())).collect()
-        };
-        let rows = json.get("batches")?.as_array()?.iter().map(row).collect::<Option<Vec<_>>>()?;
-        let messages = u32_at("/batch_messages/0")?..u32_at("/batch_messages/1")?;
-        let payload = usize_at("/message_bytes/0")?..usize_at("/message_bytes/1")?;
-        if messages.start == 0 || messages.is_empty() || payload.is_empty() {
-            return None;
+        let Sizes { messages, payload } = record.batch_sizes();
+        if messages.start == 0
+            || messages.is_empty()
+            || payload.is_empty()
+            || !record.sent.is_valid()
+        {
+            return Err(io::ErrorKind::InvalidData.into());
         }
-        if number("/user_headers")? != 0 || number("/entropy_percent")? != 100 {
-            return None;
-        }
-        Some(KeptRoundRecord {
-            round: u32_at("/round")?,
-            seed: number("/seed")?,
-            batch_sizes: Sizes { messages, payload },
-            has_retention: json.get("has_retention")?.as_bool()?,
-            sent: SentBatchCounts::from_rows(rows)?,
-        })
+        Ok(record)
     }
 }
 
 /// A round whose files were read completely and matched the data that was sent.
-#[derive(Debug, Clone)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct VerifiedRound {
     round: u32,
     messages: u64,
+    /// The size of the segment files.
     bytes: u64,
-    elapsed: Duration,
+    seconds: f64,
+    mb_per_s: f64,
 }
 
 impl VerifiedRound {
     /// Writes a one-line summary.
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
-        let VerifiedRound { round, messages, bytes, elapsed } = self;
+        let VerifiedRound { round, messages, bytes, mb_per_s, .. } = self;
         writeln!(
             out,
             "round {round}: {messages} messages ({}) match what was sent, batch and message \
-             checksums are valid; {:.0} MB/s",
+             checksums are valid; {mb_per_s:.0} MB/s",
             HumanBytes(*bytes),
-            mb_per_s(*bytes, *elapsed),
         )
     }
 }
 
 /// The results of the `verify` command.
-#[derive(Debug)]
+#[derive(Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct VerifyResults {
-    rounds: Vec<VerifiedRound>,
+    schema: SchemaVersion<1>,
+    program: ProgramJson,
+    #[serde(rename = "ended")]
     pub(crate) end_reason: RunEndReason,
+    rounds: Vec<VerifiedRound>,
+    /// A byte that differs, or is missing, ends the command with exit status 1 and without a result.
+    #[schemars(extend("const" = 0))]
+    differing_bytes: u64,
+    checked_messages: u64,
+    checked_bytes: u64,
 }
 
 impl VerifyResults {
-    pub(crate) fn empty() -> VerifyResults {
-        VerifyResults { rounds: Vec::new(), end_reason: RunEndReason::Complete }
-    }
-
     /// Adds a verified round and returns its entry.
     pub(crate) fn add(&mut self, round: u32, stats: &PhaseStats) -> &VerifiedRound {
         let PhaseStats { messages, bytes, .. } = *stats;
-        self.rounds.push(VerifiedRound { round, messages, bytes, elapsed: stats.elapsed() });
+        self.checked_messages += messages;
+        self.checked_bytes += bytes;
+        let seconds = stats.elapsed().as_secs_f64();
+        let mb_per_s = mb_per_s(bytes, stats.elapsed());
+        self.rounds.push(VerifiedRound { round, messages, bytes, seconds, mb_per_s });
         self.rounds.last().expect("one was added")
-    }
-
-    /// Returns the `--json` output of `verify`.
-    pub(crate) fn to_json(&self) -> Value {
-        let round = |one: &VerifiedRound| {
-            json!({
-                "round": one.round,
-                "messages": one.messages,
-                "bytes": one.bytes,
-                "seconds": one.elapsed.as_secs_f64(),
-                "mb_per_s": mb_per_s(one.bytes, one.elapsed),
-            })
-        };
-        let sum = |of: fn(&VerifiedRound) -> u64| self.rounds.iter().map(of).sum::<u64>();
-        json!({
-            "schema": report::SCHEMA_VERSION,
-            "program": build_info_json(),
-            "ended": end_reason_name(self.end_reason),
-            "rounds": self.rounds.iter().map(round).collect::<Vec<_>>(),
-            // Always 0, because a mismatch makes the command fail without a result.
-            "differing_bytes": 0,
-            "checked_messages": sum(|one| one.messages),
-            "checked_bytes": sum(|one| one.bytes),
-        })
     }
 }
 
 fn file_error(operation_name: &str, path: &Path, source: io::Error) -> RunError {
     RunError::Engine {
-        operation: format!("{operation_name} {}", PathBuf::from(path).display()),
+        operation: format!("{operation_name} {}", path.display()),
         source: source.into(),
     }
 }
@@ -223,16 +205,16 @@ mod tests {
     fn a_record_round_trips_through_json_and_invalid_ones_are_rejected() {
         let mut sent = SentBatchCounts::empty(2, 3);
         sent.raise_count_to(1, 2, 77);
-        let sizes = Sizes { messages: 1..9, payload: 0..100 };
-        let record = KeptRoundRecord {
-            round: 3,
-            seed: u64::MAX,
-            batch_sizes: sizes,
-            has_retention: true,
-            sent,
-        };
-        let json = record.to_json();
-        assert_eq!(KeptRoundRecord::from_json(&json), Some(record));
+        let batch_sizes = Sizes { messages: 1..9, payload: 0..100 };
+        let settings = Settings { seed: u64::MAX, batch_sizes, ..Settings::for_tests() };
+        let json = json!({
+            "schema": 1, "round": 3, "seed": u64::MAX, "batch_messages": [1, 9], "message_bytes": [0, 100],
+            "user_headers": 0, "entropy_percent": 100, "has_retention": false,
+            "batches": [[0, 0], [0, 0], [0, 77]],
+        });
+        let record = KeptRoundRecord::new(&settings, 3, sent);
+        assert_eq!(json!(record), json);
+        assert_eq!(KeptRoundRecord::parse(json.to_string().as_bytes()).unwrap(), record);
         for (pointer, value) in [
             ("/schema", json!(2)),
             ("/batch_messages/0", json!(0)),
@@ -241,12 +223,12 @@ mod tests {
             ("/batches/0", json!([1])),
             ("/batches/0/0", json!(-1)),
             ("/batches", json!([])),
-            ("/user_headers", json!(70_000)),
-            ("/entropy_percent", json!(101)),
+            ("/user_headers", json!(2)),
+            ("/entropy_percent", json!(50)),
         ] {
             let mut wrong = json.clone();
             *wrong.pointer_mut(pointer).unwrap() = value;
-            assert_eq!(KeptRoundRecord::from_json(&wrong), None, "{pointer}");
+            assert!(KeptRoundRecord::parse(wrong.to_string().as_bytes()).is_err(), "{pointer}");
         }
     }
 }

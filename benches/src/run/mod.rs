@@ -17,6 +17,9 @@ pub(crate) mod sweep;
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
+use schemars::JsonSchema;
+use serde::Serialize;
+
 pub(crate) use self::disk_fit::shrink_run_to_fit_disk;
 use self::preset::RoundStep;
 use self::round::RoundRunner;
@@ -53,7 +56,7 @@ const BASELINE_BYTES_MIN: u64 = 64_000_000;
 const BASELINE_BYTES_PER_RUN_SECOND: f64 = 250e6;
 
 /// All measurements of a run.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RunResults {
     /// The workload's phases, in order. A phase that was never reached has no rounds.
     pub(crate) phases: Vec<Phase>,
@@ -73,9 +76,11 @@ pub(crate) struct RunResults {
 }
 
 /// The reason why a run ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum RunEndReason {
     /// All rounds were completed, except for optional ones.
+    #[default]
     Complete,
     /// The next round would have exceeded the time limit.
     TimeLimit,
@@ -141,15 +146,10 @@ pub(crate) fn run<O: EngineOpener>(
         });
     let mut results = RunResults {
         phases: settings.phases(batches_per_s),
-        synced_write_latencies: Synced::default(),
-        granted_io_features: None,
         matched_baseline_file_count: matched_baseline
             .map(|matched_baseline| matched_baseline.file_count),
-        device_iops: None,
         mean_batch_bytes: content.batch_len_mean(),
-        completed_rounds: 0,
-        end_reason: RunEndReason::Complete,
-        notes: Vec::new(),
+        ..RunResults::default()
     };
     if !has_space_for_matched {
         let note = "The matched baseline was skipped: free some disk space to measure it.";

@@ -87,13 +87,13 @@ impl SeriesRow for ShardCountResult {
             let share = format_percent(speed.share);
             format!("{total:>13}{each:>11}{} {share:>7}", only_in_full(detail, &raw))
         };
-        let append = &self.append.total;
+        let burst = self.append.total.burst();
         let burst =
-            format!("{:>12} {:>7}", format_number(append.mb_per_s), format_percent(append.share));
+            format!("{:>12} {:>7}", format_number(burst.mb_per_s), format_percent(burst.share));
         format!(
             "{:6}{}{}{}",
             self.shards,
-            columns(&append.including_final_sync()),
+            columns(&self.append.total),
             only_in_full(detail, &burst),
             columns(&self.poll.total),
         )

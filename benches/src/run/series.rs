@@ -4,9 +4,8 @@ use serde::Serialize;
 
 use super::{RunResults, Settings};
 use crate::args::RunArgs;
-use crate::report::Detail;
-use crate::results::Phase;
-use crate::stats::fraction_of_baseline_speed;
+use crate::report::{Detail, MetadataJson};
+use crate::results::{PhaseRound, median_over};
 
 /// Returns the note above the table that explains the append columns.
 pub(super) fn legend(detail: Detail) -> &'static str {
@@ -35,6 +34,15 @@ pub(crate) trait SeriesRow: Serialize {
     fn new(settings: &Settings, results: &RunResults) -> Self;
 }
 
+/// An element of the JSON array.
+#[derive(Serialize)]
+pub(crate) struct SeriesPoint<R> {
+    #[serde(flatten)]
+    pub(crate) row: R,
+    #[serde(flatten)]
+    pub(crate) metadata: MetadataJson,
+}
+
 /// A phase's throughput and that of the raw I/O baseline. Unmeasured values are NaN.
 #[derive(Clone, Serialize)]
 pub(super) struct PhaseThroughput {
@@ -43,28 +51,34 @@ pub(super) struct PhaseThroughput {
     pub(super) raw_io_mb_per_s: f64,
     /// `mb_per_s` divided by `raw_io_mb_per_s`. The table shows this value.
     pub(super) share: f64,
-    /// The same metrics including the final sync. Only the append phase has them.
+    /// The same metrics without the final sync. Only the append phase has them.
     #[serde(skip_serializing_if = "Option::is_none")]
-    with_sync: Option<Box<PhaseThroughput>>,
+    burst: Option<Box<PhaseThroughput>>,
 }
 
 impl PhaseThroughput {
     pub(super) fn from_results(results: &RunResults, phase: &str) -> PhaseThroughput {
-        let [mb_per_s, raw_io_mb_per_s] = [Phase::engine_median, Phase::baseline_median]
-            .map(|value| results.phase(phase).and_then(value).unwrap_or(f64::NAN));
-        let synced = results.phase(phase).and_then(Phase::throughput_with_final_sync);
-        let with_sync =
-            synced.map(|it| Box::new(PhaseThroughput::new(it.mb_per_s, it.raw_io_mb_per_s)));
-        PhaseThroughput { with_sync, ..PhaseThroughput::new(mb_per_s, raw_io_mb_per_s) }
+        let rounds = results.phase(phase).map_or(&[][..], |phase| &phase.rounds);
+        let burst = median_over(rounds, PhaseRound::burst_mb_per_s).map(|rate| {
+            PhaseThroughput::new(Some(rate), median_over(rounds, |it| it.burst_baseline_mb_per_s))
+        });
+        let rate = median_over(rounds, |it| Some(it.mb_per_s()));
+        let raw = median_over(rounds, |it| it.baseline_metric_value);
+        PhaseThroughput { burst: burst.map(Box::new), ..PhaseThroughput::new(rate, raw) }
     }
 
-    fn new(mb_per_s: f64, raw_io_mb_per_s: f64) -> PhaseThroughput {
-        let share = fraction_of_baseline_speed(mb_per_s, raw_io_mb_per_s, false);
-        PhaseThroughput { mb_per_s, raw_io_mb_per_s, share, with_sync: None }
+    fn new(engine: Option<f64>, raw: Option<f64>) -> PhaseThroughput {
+        let [mb_per_s, raw_io_mb_per_s] = [engine, raw].map(|rate| rate.unwrap_or(f64::NAN));
+        PhaseThroughput {
+            mb_per_s,
+            raw_io_mb_per_s,
+            share: mb_per_s / raw_io_mb_per_s,
+            burst: None,
+        }
     }
 
-    /// Returns the metrics that include the final sync, or NaNs if there are none.
-    pub(super) fn including_final_sync(&self) -> PhaseThroughput {
-        self.with_sync.as_deref().cloned().unwrap_or(PhaseThroughput::new(f64::NAN, f64::NAN))
+    /// Returns the metrics without the final sync, or NaNs if there are none.
+    pub(super) fn burst(&self) -> PhaseThroughput {
+        self.burst.as_deref().cloned().unwrap_or(PhaseThroughput::new(None, None))
     }
 }

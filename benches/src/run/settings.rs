@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use corelog::machine::Runtime;
 use corelog_cli::units::HumanBytes;
-use serde_json::{Value, json};
 
 use super::DURABLE_PHASE_PAYLOAD_BYTES;
 use super::preset::{Preset, RoundStep};
@@ -342,55 +341,6 @@ impl Settings {
             format_range(payload.start as u64, payload.end as u64),
             HumanBytes(batch_bytes),
         )
-    }
-
-    /// Returns the settings as JSON. `batch_bytes` is the mean size of a batch.
-    pub(crate) fn to_json(&self, batch_bytes: u64) -> Value {
-        let Sizes { messages, payload } = &self.batch_sizes;
-        let log = &self.log;
-        let mut json = json!({
-            "preset": self.preset.name(),
-            "runtime": self.runtime.name(),
-            "shards": self.shards,
-            "partitions": self.partitions,
-            "producers": self.producers,
-            "in_flight": self.in_flight_per_producer,
-            "consumers": self.poll_phase_consumers,
-            "tail_consumers": self.tail_consumers,
-            "catch_up_consumers": self.catch_up_consumers,
-            "shuffle": self.shuffle_partitions,
-            "loop": if self.rate.is_some() { "open" } else { "closed" },
-            "rate_bytes_per_s": match self.rate {
-                Some(Rate::BytesPerSecond(bytes)) => Some(bytes),
-                _ => None,
-            },
-            "rate_messages_per_s": match self.rate {
-                Some(Rate::MessagesPerSecond(messages)) => Some(messages),
-                _ => None,
-            },
-            "batch_messages": if messages.len() == 1 { json!(messages.start) } else {
-                json!([messages.start, messages.end])
-            },
-            "message_bytes": if payload.len() == 1 { json!(payload.start) } else {
-                json!([payload.start, payload.end])
-            },
-            "batch_bytes": batch_bytes,
-            "ack": self.ack.name(),
-            "segment_bytes": log.segment_bytes,
-            "max_topic_size": log.max_topic_size,
-            "message_expiry_us": log.message_expiry.map(|expiry| expiry.as_micros() as u64),
-            "total_bytes": self.total_bytes,
-            "duration_s": self.duration.map(|time| time.as_secs_f64()),
-            "rounds": self.rounds,
-            "durable_samples": self.durable_append_samples,
-            "durable_producers": self.durable_phase_producers,
-            "durable_time_s": self.durable_phase_time.map(|time| time.as_secs_f64()),
-            "seed": self.seed,
-        });
-        // More keys in the macro would exceed the compiler's recursion limit.
-        json["journal"] = json!(self.journal.is_some());
-        json["journal_bytes"] = json!(self.journal.and_then(|journal| journal.capacity_bytes));
-        json
     }
 
     #[cfg(test)]

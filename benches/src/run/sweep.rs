@@ -8,7 +8,6 @@ use super::{RunResults, Settings};
 use crate::args::{RangeArg, RunArgs};
 use crate::report::Detail;
 use crate::units::{format_number, format_percent};
-use crate::usage::ResourceUsage;
 
 const MESSAGE_COUNTS_PER_BATCH: [u32; 3] = [10, 100, 1000];
 const READER_COUNTS: [u32; 5] = [1, 4, 16, 64, 256];
@@ -83,8 +82,8 @@ impl SeriesRow for SweepPoint {
             self.batch_messages,
             self.partitions,
             self.readers,
-            columns(&self.append.including_final_sync(), 13),
-            only_in_full(detail, &columns(&self.append, 12)),
+            columns(&self.append, 13),
+            only_in_full(detail, &columns(&self.append.burst(), 12)),
             columns(&self.poll, 11),
             format_number(self.read_amplification),
             only_in_full(detail, &laps.unwrap_or_default()),
@@ -92,10 +91,8 @@ impl SeriesRow for SweepPoint {
     }
 
     fn new(settings: &Settings, results: &RunResults) -> SweepPoint {
-        let amplification = results.phase("poll").and_then(|phase| {
-            ResourceUsage::merged(phase.rounds.iter().map(|round| &round.resource_usage))?
-                .read_amplification(phase.bytes())
-        });
+        let amplification =
+            results.phase("poll").and_then(|phase| phase.usage().read_amplification(phase.bytes()));
         SweepPoint {
             batch_messages: settings.batch_sizes.messages.start,
             partitions: settings.partitions,

@@ -244,10 +244,11 @@ fn every_phase_of_every_round_is_measured() {
     assert_eq!(results.end_reason, RunEndReason::Complete);
     assert_eq!(results.completed_rounds, 2);
     for phase in &results.phases {
-        let pairs = phase.engine_and_baseline_values();
-        assert_eq!(pairs.len(), 2, "{}", phase.name);
-        let mut values = pairs.iter().flat_map(|pair| [pair.0, pair.1]);
-        assert!(values.all(|value| value.is_finite() && value > 0.0), "{pairs:?}");
+        assert_eq!(phase.rounds.len(), 2, "{}", phase.name);
+        for round in &phase.rounds {
+            let values = [round.mb_per_s(), round.baseline_metric_value.unwrap()];
+            assert!(values.iter().all(|value| value.is_finite() && *value > 0.0), "{values:?}");
+        }
     }
     // 20,000 bytes per round are 22 batches of 942 bytes. Each of the 3 producer-partition pairs
     // also sends one warm-up batch.
@@ -271,7 +272,7 @@ fn the_baseline_syncs_as_often_as_the_engine_did() {
     let large =
         Settings { batch_sizes: Sizes::fixed(10, 1000), total_bytes: 100_000, ..small_settings() };
     let results = run_with_fault("run-equal-syncs", &large, Fault::None).unwrap();
-    let equal = results.phase("append").unwrap().same_sync_rate_baseline().unwrap();
+    let equal = crate::results::SameSyncRateBaseline::of(&results.phases[0].rounds).unwrap();
     assert_eq!((equal.engine_syncs, equal.raw_io_syncs), (10, 10));
 }
 
@@ -318,10 +319,10 @@ fn an_interrupted_run_keeps_its_measurements() {
     let whole = &append.rounds[0];
     let interrupted = &append.rounds[1];
     assert!(
-        interrupted.service_time.count() > 0
-            && interrupted.service_time.count() < whole.service_time.count()
+        interrupted.stats.service_time.count() > 0
+            && interrupted.stats.service_time.count() < whole.stats.service_time.count()
     );
-    assert!(interrupted.engine_metric_value > 0.0);
+    assert!(interrupted.mb_per_s() > 0.0);
 }
 
 #[test]
@@ -364,9 +365,10 @@ fn tail_and_catch_up_consumers_are_measured_and_detect_damage() {
     let results = run_with_fault("run-mixed", &mixed, Fault::None).unwrap();
     let phase = |name| results.phase(name).unwrap();
     for name in ["append", "tail", "catch_up", "poll"] {
-        assert_eq!(phase(name).engine_and_baseline_values().len(), 2, "{name}");
+        let baselines = phase(name).rounds.iter().filter_map(|round| round.baseline_metric_value);
+        assert_eq!(baselines.count(), 2, "{name}");
     }
-    assert!(phase("append").throughput_with_final_sync().is_some());
+    assert!(phase("append").rounds.iter().all(|round| round.final_sync_time.is_some()));
     // Every batch that the append phase measured was also measured on delivery to a consumer.
     assert_eq!(phase("tail").bytes(), phase("append").bytes());
     assert_eq!(phase("tail").user_visible_latency().count(), 44);
@@ -424,7 +426,7 @@ fn multi_producer_durable_phases_are_measured_in_operations_per_second() {
     let results =
         run(&opener, &fsync, &work_dir, &interrupt, &LiveCounters::default(), &mut |_| {}).unwrap();
     for phase in &results.phases {
-        assert!(phase.engine_median().unwrap() > 0.0 && phase.baseline_median().unwrap() > 0.0);
+        assert!(phase.engine_value().unwrap() > 0.0 && phase.baseline_median().unwrap() > 0.0);
         assert_eq!(phase.metric, PhaseMetric::OperationsPerS);
     }
     assert_eq!(results.phases.len(), 2);

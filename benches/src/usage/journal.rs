@@ -1,6 +1,7 @@
 //! The activity of all shards' journals during a phase.
 
 use corelog::internal::JournalStats;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// How many laps (passes through the journal's capacity) a measurement needs to represent sustained
@@ -8,7 +9,7 @@ use serde::Serialize;
 pub const STEADY_LAPS: f64 = 5.0;
 
 /// The journals' activity in one round of a phase, or in several rounds.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, JsonSchema)]
 pub struct JournalUse {
     /// The total capacity of all shards' journals.
     pub capacity_bytes: u64,

@@ -14,9 +14,7 @@ fn the_ceiling_command_writes_its_results_and_cleans_up() {
     let dir = empty_test_dir("ceiling");
     let flags = "ceiling --total 1MiB --blocks 4KiB,256KiB --depths 1,3 --rounds 2 \
                  --synced-samples 5 --synced-time 10ms  --json out.json";
-    let output = bench_command(&dir).args(flags.split_whitespace()).output().unwrap();
-    assert_eq!(output.status.code(), Some(0), "{}", describe_output(&output));
-    let printed = String::from_utf8(output.stdout).unwrap();
+    let printed = run_bench(&dir, flags, 0);
     assert!(printed.contains("256 KiB"), "{printed}");
     assert_eq!(entry_names(&dir), ["out.json"]);
 
@@ -46,13 +44,11 @@ fn a_run_writes_the_stable_json_keys_and_honours_the_keep_flag() {
     let flags = "run --dir here --keep --shards 2 --partitions 3 --total 1MiB --producers 2 \
                  --batch-messages 20 --message-size 500 --rounds 2 --durable-samples 5 \
                  --json out.json";
-    let output = bench_command(&dir).args(flags.split_whitespace()).output().unwrap();
-    assert_eq!(output.status.code(), Some(0), "{}", describe_output(&output));
-    let printed = String::from_utf8(output.stdout).unwrap();
+    let printed = run_bench(&dir, flags, 0);
     assert!(printed.contains("of raw"), "{printed}");
 
     let json = read_json(&dir.join("out.json"));
-    assert_eq!(json["schema"], 1);
+    assert_eq!(json["schema"], 2);
     // Scripts rely on all of these keys, so none may be removed or moved.
     let mut keys: Vec<String> = [
         "/ratio/append",
@@ -82,9 +78,7 @@ fn a_run_writes_the_stable_json_keys_and_honours_the_keep_flag() {
     let bytes: u64 = logs.iter().map(|log| fs::metadata(log).unwrap().len()).sum();
     assert!(bytes >= 1 << 20, "{bytes} bytes of logs");
 
-    let output =
-        bench_command(&dir).args(flags.replace("--keep", "").split_whitespace()).output().unwrap();
-    assert_eq!(output.status.code(), Some(0), "{}", describe_output(&output));
+    run_bench(&dir, &flags.replace("--keep", ""), 0);
     assert!(entry_names(&dir.join("here")).is_empty());
 }
 
@@ -94,13 +88,8 @@ fn a_non_empty_directory_not_created_by_the_benchmark_is_refused_and_left_unchan
     fs::create_dir(dir.join("round-0")).unwrap();
     fs::write(dir.join("round-0/precious"), "x").unwrap();
     for command in ["run", "ceiling", "crash"] {
-        let output = bench_command(&dir).args([command, "--dir", "."]).output().unwrap();
-        assert_eq!(output.status.code(), Some(2), "{}", describe_output(&output));
-        assert!(
-            describe_output(&output).contains("not a corelog-bench directory"),
-            "{}",
-            describe_output(&output)
-        );
+        let printed = run_bench(&dir, &format!("{command} --dir ."), 2);
+        assert!(printed.contains("not a corelog-bench directory"), "{printed}");
     }
     assert_eq!(fs::read_to_string(dir.join("round-0/precious")).unwrap(), "x");
     assert_eq!(entry_names(&dir), ["round-0"]);
@@ -160,11 +149,9 @@ fn kept_files_remain_until_the_next_run_reuses_the_directory() {
     let dir = empty_test_dir("kept");
     let flags = "ceiling --dir mine --total 64KiB --blocks 4KiB --depths 1 --rounds 1 \
                  --synced-samples 1 --synced-time 0s";
-    let output = bench_command(&dir).args(flags.split_whitespace()).arg("--keep").output().unwrap();
-    assert_eq!(output.status.code(), Some(0), "{}", describe_output(&output));
+    run_bench(&dir, &format!("{flags} --keep"), 0);
     assert!(dir.join("mine/ceiling/synced").exists());
-    let output = bench_command(&dir).args(flags.split_whitespace()).output().unwrap();
-    assert_eq!(output.status.code(), Some(0), "{}", describe_output(&output));
+    run_bench(&dir, flags, 0);
     assert!(entry_names(&dir.join("mine")).is_empty());
 }
 

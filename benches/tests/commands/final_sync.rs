@@ -2,43 +2,42 @@
 
 use std::fs;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::support::{empty_test_dir, read_json, run_bench};
 
 #[test]
-fn compare_lists_final_sync_rates_first_and_the_fail_if_flag_needs_their_full_key() {
+fn results_of_schema_1_are_compared_by_their_rate_with_the_final_sync() {
     let dir = empty_test_dir("synced-compare");
-    let old: Value = serde_json::from_str(include_str!("../../src/report/golden.json")).unwrap();
-    fs::write(dir.join("old"), old.to_string()).unwrap();
-    for (name, rate) in [("a", 450), ("b", 300)] {
-        let mut run = old.clone();
-        run["machine"]["ext4_journal"] = json!(false);
-        run["machine"]["file_system_note"] = json!("a note");
-        run["append"]["with_sync"]["mb_per_s"] = json!(rate);
-        let round = json!({
-            "with_sync_mb_per_s": rate,
-            "ceiling_with_sync_mb_per_s": 600,
-            "ceiling_equal_syncs_mb_per_s": 500,
-        });
-        run["append"]["equal_syncs"] = json!({"ceiling_mb_per_s": 500});
-        run["append"]["rounds"] = json!(vec![round; 9]);
-        fs::write(dir.join(name), run.to_string()).unwrap();
-    }
-    let text = run_bench(&dir, "compare a b --verbose", 0);
-    let mut rows = text.lines().filter(|line| line.starts_with("append."));
-    for key in [
-        "append.with_sync.mb_per_s",
-        "append.summary.with_sync.share",
-        "append.summary.equal_syncs.share",
+    // Both samples append 450 MB/s with the final sync, and 1800 MB/s without.
+    let old = include_str!("../../src/report/schema-1.json");
+    fs::write(dir.join("old"), old).unwrap();
+    fs::write(dir.join("new"), include_str!("../../src/report/golden.json")).unwrap();
+    let compared: Value =
+        serde_json::from_str(&run_bench(&dir, "compare old new --json", 0)).unwrap();
+    for (key, value) in [
+        ("append.mb_per_s", 450.0),
+        ("append.burst.mb_per_s", 1800.0),
+        ("ratio.append", 0.75),
+        ("ceiling.write_mb_per_s", 600.0),
+        ("poll.mb_per_s", 900.0),
     ] {
-        let row = rows.next().unwrap();
-        assert!(row.starts_with(key) && row.ends_with("worse"), "{text}");
+        let row =
+            compared["rows"].as_array().unwrap().iter().find(|row| row["key"] == key).unwrap();
+        assert!(row["a"] == value && row["b"] == value, "{row}");
     }
-    let text = run_bench(&dir, "compare old b --fail-if mb_per_s<-5% --fail-if share<-5%", 3);
-    assert!(!text.contains("environments differ"), "{text}");
-    run_bench(&dir, "compare old b --fail-if append.with_sync.mb_per_s<-5%", 1);
-    run_bench(&dir, "compare a b --fail-if value:append.summary.equal_syncs.share<0.8", 1);
+    for key in ["append.mb_per_s", "append.with_sync.mb_per_s"] {
+        run_bench(&dir, &format!("compare new old --fail-if value:{key}<451"), 1);
+    }
+
+    // The oldest results have only the burst.
+    let mut oldest: Value = serde_json::from_str(old).unwrap();
+    oldest["append"]["with_sync"].take();
+    fs::write(dir.join("oldest"), oldest.to_string()).unwrap();
+    assert!(run_bench(&dir, "compare oldest new", 0).contains("append, burst"));
+    run_bench(&dir, "compare oldest new --fail-if append.mb_per_s<-5%", 2);
+    run_bench(&dir, "report oldest --html page", 0);
+    assert!(fs::read_to_string(dir.join("page")).unwrap().contains("<h3>append, burst</h3>"));
 }
 
 #[test]
@@ -51,7 +50,7 @@ fn scale_and_sweep_tables_show_the_append_rate_with_final_sync_before_the_one_wi
         let row = text.lines().skip_while(|line| !line.contains("burst MB/s")).nth(1).unwrap();
         let cells: Vec<f64> = row.split_whitespace().map_while(|it| it.parse().ok()).collect();
         let append = &read_json(&dir.join("a"))[0]["append"];
-        for (column, rate) in columns.into_iter().zip([&append["with_sync"], append]) {
+        for (column, rate) in columns.into_iter().zip([append, &append["burst"]]) {
             let rate = rate["mb_per_s"].as_f64().unwrap();
             assert!((cells[column] / rate - 1.0).abs() < 0.0051, "{rate} in {text}");
         }

@@ -19,7 +19,7 @@ fn compare_reports_noisy_runs_as_inconclusive_and_repeats_their_warnings() {
     let dir = empty_test_dir("partial-compare");
     for (file, middle, ended) in [("a", 1000.0, "time_limit"), ("b", 500.0, "interrupted")] {
         let rounds = noisy_round_throughputs(middle).map(|value| json!({"mb_per_s": value}));
-        let run = json!({"schema": 1, "phases": ["append"], "ended": ended,
+        let run = json!({"schema": 2, "phases": ["append"], "ended": ended,
                          "doubts": ["The machine\nwas busy."], "notes": [format!("Note {file}.")],
                          "append": {"mb_per_s": middle, "rounds": rounds}});
         fs::write(dir.join(file), run.to_string()).unwrap();

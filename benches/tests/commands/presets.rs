@@ -28,8 +28,14 @@ fn run_preset(preset: &str, flags: &str) -> (Value, String) {
     assert!(printed.contains("% of raw") || printed.contains("x raw"), "{printed}");
     assert_eq!(entry_names(&dir), ["out.json"]);
     let json = read_json(&dir.join("out.json"));
-    assert_eq!((&json["schema"], &json["ended"]), (&1.into(), &"complete".into()));
+    assert_eq!((&json["schema"], &json["ended"]), (&2.into(), &"complete".into()));
     assert_eq!(json["settings"]["preset"], preset);
+    assert_matches_schema("run", &json);
+    for phase in json["phases"].as_array().unwrap().iter().filter_map(Value::as_str) {
+        assert_positive(&json, &format!("/{phase}/mb_per_s"));
+        assert_positive(&json, &format!("/{phase}/latency_us/max"));
+        assert_eq!(json[phase]["usage"]["engine_syncs"].is_null(), phase == "verify", "{phase}");
+    }
     (json, printed)
 }
 
@@ -55,18 +61,14 @@ fn a_run_on_the_ring_runtime_records_it_in_the_settings() {
     let flags = format!("{SMALL_BATCH_FLAGS} --runtime ring --verify");
     let (json, _) = run_preset("standard", &flags);
     assert_eq!(json["settings"]["runtime"], "ring");
-    assert_positive(&json, "/append/mb_per_s");
-    assert_positive(&json, "/poll/mb_per_s");
-    assert_positive(&json, "/durable/latency_us/p50");
+    assert_eq!(json["phases"].as_array().unwrap().len(), 4);
 }
 
 #[test]
 fn the_mixed_preset_reports_tail_and_catch_up_phases() {
     let (json, printed) = run_preset("mixed", SMALL_BATCH_FLAGS);
     assert_eq!(json["settings"]["runtime"], "ring");
-    assert_positive(&json, "/append/summary/with_sync/share");
-    assert_positive(&json, "/append/mb_per_s");
-    assert_positive(&json, "/poll/mb_per_s");
+    assert_positive(&json, "/ratio/append");
     for phase in ["tail", "catch_up"] {
         assert!(printed.contains(phase), "{printed}");
     }
@@ -136,7 +138,7 @@ fn an_open_loop_is_labelled_and_sends_the_scheduled_number_of_appends() {
     assert_eq!(json["settings"]["loop"], "open");
     // Regardless of the disk's speed, every scheduled append is sent.
     assert_eq!(json["append"]["latency_us"]["count"], 300);
-    assert_positive(&json, "/append/response_latency_us/p50");
+    assert_positive(&json, "/append/service_latency_us/p50");
     assert_matches_schema("run", &json);
 }
 

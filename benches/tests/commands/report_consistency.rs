@@ -36,11 +36,10 @@ fn text_html_compare_and_json_show_the_same_values() {
     let durable = "single durable append, p50";
     for (key, shown) in [
         ("durable.latency_us.p50", cell(durable, 0)),
-        ("durable.summary.raw.share", cell(durable, 2)),
-        ("append.summary.with_sync.share", cell(append, 2)),
+        ("ratio.append", cell(append, 2)),
         ("append.latency_us.p99", cell(append, 3)),
         ("append.latency_us.max", text_between(&text, "The slowest append took ", ".\n")),
-        ("poll.summary.raw.share", cell("cold poll", 2)),
+        ("ratio.poll", cell("cold poll", 2)),
     ] {
         let value = key.split('.').fold(&run, |value, key| &value[key]).as_f64().unwrap();
         assert!(
@@ -52,9 +51,8 @@ fn text_html_compare_and_json_show_the_same_values() {
         assert!(briefly_compared.contains(shown), "{key}: {briefly_compared}");
     }
     assert!(!text.contains("burst") && !briefly_compared.contains("burst"), "{text}");
-    assert!(!compared.contains("ratio."), "{compared}");
-    assert!(
-        run_bench(&dir, "compare a a --verbose --fail-if ratio.append<-5%", 3)
-            .contains("\nratio.append ")
-    );
+    let share = cell(durable, 2);
+    let ratio = run["ratio"]["durable_p50"].as_f64().unwrap();
+    assert!((parse_time_or_percentage(share) * ratio - 1.0).abs() < 0.0051, "{share} for {ratio}");
+    assert!(page.contains(share) && briefly_compared.contains(share), "{briefly_compared}");
 }

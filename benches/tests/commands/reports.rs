@@ -11,14 +11,14 @@ fn report_test_dir(name: &str) -> PathBuf {
     support::empty_test_dir(&format!("reports-{name}"))
 }
 
-fn run_with_args(working_dir: &Path, args: &[&str]) -> Output {
-    support::bench_command(working_dir).args(args).output().unwrap()
+fn run_with_args(working_dir: &Path, args: &str) -> Output {
+    support::bench_command(working_dir).args(args.split_whitespace()).output().unwrap()
 }
 
 /// Runs the binary and asserts its exit status. Returns stderr if the status is 2, and otherwise
 /// stdout.
 fn run_and_capture(working_dir: &Path, status: i32, args: &str) -> String {
-    let output = run_with_args(working_dir, &args.split_whitespace().collect::<Vec<_>>());
+    let output = run_with_args(working_dir, args);
     let stdout = String::from_utf8(output.stdout).unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(status), "`{args}`:\n{stdout}{stderr}");
@@ -43,12 +43,11 @@ fn a_run_writes_the_requested_output_files_and_nothing_else() {
     assert_eq!(sorted_entry_names(&dir), ["a.csv", "a.hlog", "a.html", "a.json"]);
 
     let run = read(&dir.join("a.json"));
-    assert_eq!((&run["schema"], &run["ended"]), (&json!(1), &json!("complete")));
+    assert_eq!((&run["schema"], &run["ended"]), (&json!(2), &json!("complete")));
     // The tests run on a real disk, so the resource usage must be available.
     for key in ["cpu_percent", "process_written_bytes", "context_switches_voluntary"] {
         assert!(run["append"]["usage"][key].as_f64().unwrap() > 0.0, "{key}");
     }
-    assert!(run["append"]["usage"]["io_uring_enters"].is_null());
     assert_eq!(run["append"]["rounds"].as_array().unwrap().len(), 2);
     assert_matches_schema("run", &run);
 
@@ -74,13 +73,10 @@ fn a_run_writes_the_requested_output_files_and_nothing_else() {
 #[test]
 fn json_to_stdout_suppresses_all_other_output() {
     let dir = report_test_dir("stdout");
-    let output = run_with_args(
-        &dir,
-        &format!("{SMALL_RUN_COMMAND} --json -").split_whitespace().collect::<Vec<_>>(),
-    );
+    let output = run_with_args(&dir, &format!("{SMALL_RUN_COMMAND} --json -"));
     assert_eq!(output.status.code(), Some(0));
     let run: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(run["schema"], 1);
+    assert_eq!(run["schema"], 2);
     assert!(output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
     assert!(sorted_entry_names(&dir).is_empty());
 }
@@ -92,11 +88,11 @@ fn a_quiet_run_prints_nothing_and_writes_its_results() {
                    --synced-time 0s";
     for command in [SMALL_RUN_COMMAND, raw_io] {
         let words = format!("{command} --quiet --json a.json");
-        let output = run_with_args(&dir, &words.split_whitespace().collect::<Vec<_>>());
+        let output = run_with_args(&dir, &words);
         assert_eq!(output.status.code(), Some(0));
         let printed = [output.stdout, output.stderr].concat();
         assert!(printed.is_empty(), "{}", String::from_utf8_lossy(&printed));
-        assert_eq!(read(&dir.join("a.json"))["schema"], 1);
+        assert_eq!(read(&dir.join("a.json"))["ended"], "complete");
     }
 }
 
@@ -118,7 +114,7 @@ fn an_unusable_output_path_is_refused_before_the_run() {
 fn write_result_with_throughput(path: &Path, median_mb_per_s: f64) {
     let value = |n: i32| median_mb_per_s * (1.0 + f64::from(n - 4) / 1000.0);
     let rounds: Vec<Value> = (0..9).map(|n| json!({"mb_per_s": value(n)})).collect();
-    let run = json!({"schema": 1, "phases": ["append"], "machine": {"kernel": "6.18"},
+    let run = json!({"schema": 2, "phases": ["append"], "machine": {"kernel": "6.18"},
                      "append": {"mb_per_s": median_mb_per_s, "rounds": rounds}});
     fs::write(path, run.to_string()).unwrap();
 }
@@ -129,7 +125,7 @@ fn compare_reports_changes_and_fails_when_a_fail_if_condition_holds() {
     write_result_with_throughput(&dir.join("a"), 1000.0);
     write_result_with_throughput(&dir.join("b"), 900.0);
     let text = run_and_capture(&dir, 0, "compare a b");
-    assert!(text.contains("append, burst") && text.contains("worse"), "{text}");
+    assert!(text.contains("append with the final sync") && text.contains("worse"), "{text}");
     assert!(run_and_capture(&dir, 0, "compare a a").contains("no difference"));
     assert!(run_and_capture(&dir, 0, "compare b a").contains("better"));
     let text = run_and_capture(&dir, 1, "compare a b --fail-if append.mb_per_s<-5%");
@@ -165,14 +161,14 @@ fn compare_fails_on_invalid_inputs_or_conditions() {
     let dir = report_test_dir("compare-wrong");
     write_result_with_throughput(&dir.join("a"), 1000.0);
     fs::write(dir.join("text"), "not a result").unwrap();
-    fs::write(dir.join("newer"), "{\"schema\": 2}").unwrap();
+    fs::write(dir.join("newer"), "{\"schema\": 3}").unwrap();
     fs::write(dir.join("empty"), "{\"schema\": 1, \"phases\": []}").unwrap();
     fs::write(dir.join("other"), "{\"schema\": 1, \"killed\": 20}").unwrap();
     for (words, what) in [
         ("compare a", "<B>"),
         ("compare a none", "cannot read none"),
         ("compare a text", "is not valid JSON"),
-        ("compare newer a", "has schema 2"),
+        ("compare newer a", "has schema 3"),
         ("compare empty empty", "neither side contains `run` metrics"),
         ("compare a other", "other is not a result of `run`"),
         ("report other --html page", "other is not a result of `run`"),
@@ -244,7 +240,7 @@ fn the_schema_command_prints_the_schema_of_each_document() {
     assert_eq!(schema("schema"), schema("schema run"));
     for of in ["run", "ceiling", "compare", "crash", "doctor", "moved", "verify"] {
         let schema = schema(&format!("schema {of}"));
-        assert_eq!(schema["properties"]["schema"]["const"], 1);
+        assert_eq!(schema["properties"]["schema"]["const"], if of == "run" { 2 } else { 1 });
         assert!(schema["title"].as_str().unwrap().contains(&format!("corelog-bench {of}")), "{of}");
     }
     assert!(run_and_capture(&dir, 2, "schema report").contains("possible values"));
@@ -278,7 +274,7 @@ fn the_scale_preset_reports_and_charts_throughput_per_shard() {
 fn the_sweep_preset_reports_and_charts_every_run() {
     let dir = report_test_dir("sweep");
     let line = "run sweep --total 8M --partitions 4 --json - --html sweep.html";
-    let output = run_with_args(&dir, &line.split_whitespace().collect::<Vec<_>>());
+    let output = run_with_args(&dir, line);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let points: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
     let readers: Vec<_> = points.iter().map(|point| point["readers"].clone()).collect();
@@ -315,14 +311,19 @@ fn reports_show_the_workload_matched_baseline_and_bottleneck_only_if_the_json_ha
     assert_eq!(run["ceiling"]["matched_files"], 2);
     for phase in ["append", "poll"] {
         let rounds = run[phase]["rounds"].as_array().unwrap();
-        assert!(rounds.iter().all(|round| round["matched"].as_f64() > Some(0.0)), "{phase}");
+        assert!(
+            rounds.iter().all(|round| round["matched_mb_per_s"].as_f64() > Some(0.0)),
+            "{phase}"
+        );
     }
 
-    remove_keys(&mut run, &["matched", "matched_files", "limit", "read_iops", "write_iops"]);
-    remove_keys(&mut run, &["device_reads", "device_operations_per_s", "summary"]);
-    assert_matches_schema("run", &run);
+    remove_keys(
+        &mut run,
+        &["matched_mb_per_s", "matched_files", "limit", "read_iops", "write_iops"],
+    );
+    remove_keys(&mut run, &["device_reads", "device_operations_per_s"]);
     fs::write(dir.join("old"), run.to_string()).unwrap();
-    assert!(run_and_capture(&dir, 0, "compare old new -v").contains("append.summary.raw.share"));
+    assert!(run_and_capture(&dir, 0, "compare old new -v").contains("ratio.append"));
     run_and_capture(&dir, 0, "report old --html page");
     assert!(!page().contains("% of matched") && !page().contains("Limit: "));
 }

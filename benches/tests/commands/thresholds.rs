@@ -15,10 +15,13 @@ fn dir_with_results(name: &str) -> PathBuf {
         let mut rounds = vec![json!({"latency_us": {"max": 100}}); 9];
         rounds[0]["latency_us"]["max"] = json!(max);
         let run = json!({
-            "schema": 1,
+            "schema": 2,
             "phases": ["append", "open_clean"],
             "append": {"mb_per_s": 192, "latency_us": {"max": max}, "rounds": rounds},
-            "open_clean": {"rounds": vec![json!({"engine": startup, "ceiling": 1}); 9]},
+            "open_clean": {
+                "figure": {"unit": "us"},
+                "rounds": vec![json!({"latency_us": {"p50": startup}, "ceiling": 1}); 9],
+            },
             "ratio": {"open_clean": startup},
         });
         fs::write(dir.join(file), run.to_string()).unwrap();
@@ -56,7 +59,7 @@ fn a_threshold_does_not_pass_if_most_rounds_are_much_worse() {
     for (file, p99) in [("a", [98, 99, 100, 100, 101, 102]), ("b", [90, 276, 277, 278, 279, 280])] {
         let rounds = p99.map(|p99| json!({"latency_us": {"p99": p99}}));
         let append = json!({"latency_us": {"p99": p99[3]}, "rounds": rounds});
-        let run = json!({"schema": 1, "phases": ["append"], "append": append});
+        let run = json!({"schema": 2, "phases": ["append"], "append": append});
         fs::write(dir.join(file), run.to_string()).unwrap();
     }
     run_bench(&dir, "compare a b --fail-if p99>10%", 3);

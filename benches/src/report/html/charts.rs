@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::markup::{escape, format_number, number_at_json_pointer, string_at_json_pointer};
 use super::plot::{Axis, Plot};
-use crate::report::headline::has_meaningful_share;
-use crate::report::summary::unsynced_rate_label_prefix;
+use crate::report::headline::{BURST_TITLE, has_meaningful_share, phase_title};
+use crate::report::summary::ratio_to_baseline;
 use crate::stats;
 
 /// The number of colours in the style sheet. They are reused if there are more phases.
@@ -43,27 +43,28 @@ impl PhaseView<'_> {
         format!("c{}", self.colour_index)
     }
 
-    /// Returns the legend label for rates that exclude the final sync.
-    fn unsynced_rate_legend_label(&self) -> String {
-        format!("{}{}", unsynced_rate_label_prefix(self.name), self.name)
-    }
-
-    /// Whether the rounds have rates that include the final sync. Results of older releases do not.
-    fn has_rates_including_final_sync(&self) -> bool {
-        self.rounds().any(|round| round["with_sync_mb_per_s"].is_number())
-    }
-
-    /// Whether the engine synced as it appended. Its rate over time is then one that the disk
-    /// sustains, and comparable only to a baseline that includes a sync.
-    fn is_sustained(&self) -> bool {
-        self.has_rates_including_final_sync()
-            && self.json["usage"]["engine_syncs"].as_u64() > Some(0)
+    fn legend_label(&self) -> String {
+        match self.name {
+            "append" if self.rounds().all(is_only_burst) => BURST_TITLE.to_owned(),
+            "append" => phase_title(self.name).to_owned(),
+            other => other.to_owned(),
+        }
     }
 
     /// Whether the phase is measured in MB/s, and so belongs in the throughput chart.
     fn measures_throughput(&self) -> bool {
         string_at_json_pointer(self.json, "/figure/unit") == "MB/s"
     }
+}
+
+/// Whether a round lacks the rate with the final sync, as in results of the oldest releases.
+fn is_only_burst(round: &Value) -> bool {
+    round["mb_per_s"].is_null() && round["burst"].is_object()
+}
+
+/// Returns the object with a round's main figure and its baseline, whose medians the table shows.
+fn charted_pair(round: &Value) -> &Value {
+    if is_only_burst(round) { &round["burst"] } else { round }
 }
 
 /// Returns a round's throughput as a step line that starts at `round_start` seconds, with one
@@ -90,17 +91,21 @@ fn throughput_step_line(round: &Value, round_start: f64) -> XyPoints {
 }
 
 /// Returns the throughput lines of the engine and of the raw I/O baseline for a phase. The rounds
-/// are concatenated, omitting the time spent on baselines and other phases.
+/// are concatenated, omitting the time spent on baselines and other phases. The final sync is drawn
+/// as a time without throughput, so that the mean of the line is the round's rate.
 fn engine_and_baseline_throughput_lines(phase: &PhaseView<'_>) -> [XyPoints; 2] {
     let mut engine = Vec::new();
     let mut baselines = Vec::new();
     let mut round_start = 0.0;
-    let baseline_key =
-        if phase.is_sustained() { "/ceiling_with_sync_mb_per_s" } else { "/ceiling" };
+
     for round in phase.rounds() {
-        let Some(elapsed) = number_at_json_pointer(round, "/elapsed_s") else { continue };
+        let Some(mut elapsed) = number_at_json_pointer(round, "/elapsed_s") else { continue };
         engine.extend(throughput_step_line(round, round_start));
-        if let Some(baseline) = number_at_json_pointer(round, baseline_key)
+        if let Some(sync) = number_at_json_pointer(round, "/final_sync_s") {
+            engine.extend([(round_start + elapsed, 0.0), (round_start + elapsed + sync, 0.0)]);
+            elapsed += sync;
+        }
+        if let Some(baseline) = number_at_json_pointer(charted_pair(round), "/ceiling")
             && has_meaningful_share(phase.name)
         {
             baselines.extend([(round_start, baseline), (round_start + elapsed, baseline)]);
@@ -129,14 +134,10 @@ pub(super) fn throughput_chart(phases: &[PhaseView<'_>]) -> Option<String> {
         let dashed = format!("{} dashed", phase.css_class());
         plot.draw_line(&dashed, baselines);
         plot.draw_line(&phase.css_class(), engine);
-        let (label, sync) = match phase.is_sustained() {
-            true => (phase.name.to_owned(), " with its sync"),
-            false => (phase.unsynced_rate_legend_label(), ""),
-        };
-        plot.add_legend_entry(&phase.css_class(), &label);
+        plot.add_legend_entry(&phase.css_class(), &phase.legend_label());
         if !baselines.is_empty() {
             let baseline_name = string_at_json_pointer(phase.json, "/figure/ceiling_is");
-            plot.add_legend_entry(&dashed, &format!("raw I/O baseline: {baseline_name}{sync}"));
+            plot.add_legend_entry(&dashed, &format!("raw I/O baseline: {baseline_name}"));
         }
     }
     Some(plot.render_html("Throughput over time, with the raw I/O baseline of each round"))
@@ -145,14 +146,9 @@ pub(super) fn throughput_chart(phases: &[PhaseView<'_>]) -> Option<String> {
 /// Draws each round's result as a percentage of that round's raw I/O baseline.
 pub(super) fn baseline_percent_per_round_chart(phases: &[PhaseView<'_>]) -> Option<String> {
     let share = |phase: &PhaseView<'_>, round: &Value| {
-        let (engine, raw_io) = match phase.has_rates_including_final_sync() {
-            true => ("/with_sync_mb_per_s", "/ceiling_with_sync_mb_per_s"),
-            false => ("/engine", "/ceiling"),
-        };
-        let engine = number_at_json_pointer(round, engine)?;
-        let raw_io = number_at_json_pointer(round, raw_io)?;
+        let ratio = ratio_to_baseline(phase.json, charted_pair(round))?;
         let lower_is_better = phase.json["figure"]["lower_is_better"].as_bool()?;
-        let share = stats::fraction_of_baseline_speed(engine, raw_io, lower_is_better);
+        let share = stats::fraction_of_baseline_speed(ratio, 1.0, lower_is_better);
         share.is_finite().then_some(share * 100.0)
     };
     let shares: Vec<(&PhaseView<'_>, XyPoints)> = phases
@@ -185,11 +181,7 @@ pub(super) fn baseline_percent_per_round_chart(phases: &[PhaseView<'_>]) -> Opti
                 format!("{}, round {:.0}: {} %", phase.name, point.0, format_number(point.1));
             plot.draw_dot(&phase.css_class(), *point, &title);
         }
-        let label = match phase.has_rates_including_final_sync() {
-            true => format!("{} with the final sync", phase.name),
-            false => phase.unsynced_rate_legend_label(),
-        };
-        plot.add_legend_entry(&phase.css_class(), &label);
+        plot.add_legend_entry(&phase.css_class(), &phase.legend_label());
     }
     plot.add_legend_entry("limit dashed", "raw I/O baseline");
     Some(plot.render_html("Percentage of the raw I/O baseline per round"))
@@ -330,14 +322,13 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_that_synced_as_it_wrote_is_charted_against_a_baseline_with_its_sync() {
-        let round = json!({"elapsed_s": 1.0, "ceiling": 9.0, "with_sync_mb_per_s": 2.0,
-                           "ceiling_with_sync_mb_per_s": 3.0});
-        for (syncs, expected) in [(0, 9.0), (5, 3.0)] {
-            let json = &json!({"rounds": [round], "usage": {"engine_syncs": syncs}});
-            let phase = PhaseView { name: "append", colour_index: 0, json };
-            assert_eq!(engine_and_baseline_throughput_lines(&phase)[1][0].1, expected);
-        }
+    fn appends_are_charted_with_their_final_sync_against_the_baseline_of_the_table() {
+        let round = json!({"elapsed_s": 1.0, "final_sync_s": 2.0, "mb_per_s": 2.0, "ceiling": 3.0,
+                           "burst": {"mb_per_s": 6.0, "ceiling": 9.0}});
+        let phase =
+            PhaseView { name: "append", colour_index: 0, json: &json!({"rounds": [round]}) };
+        let lines = engine_and_baseline_throughput_lines(&phase);
+        assert_eq!(lines, [[(1.0, 0.0), (3.0, 0.0)], [(0.0, 3.0), (3.0, 3.0)]]);
     }
 
     #[test]

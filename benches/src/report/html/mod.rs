@@ -71,8 +71,11 @@ pub(crate) fn render_page(run: &Value) -> String {
     );
     section("Latency", charts::latency_chart(run, &phases));
     section("CPU", charts::cpu_chart(&phases));
-    section("Figures", (!phases.is_empty()).then(|| metrics_table(&phases)));
-    section("Resource usage", (!phases.is_empty()).then(|| resource_usage_table(&phases)));
+    section("Figures", (!phases.is_empty()).then(|| render_phase_table(&phases, &METRIC_ROWS)));
+    section(
+        "Resource usage",
+        (!phases.is_empty()).then(|| render_phase_table(&phases, &RESOURCE_USAGE_ROWS)),
+    );
     section("Settings", Some(key_value_table(&run["settings"], "not set")));
     section("Raw I/O baseline", Some(key_value_table(&run["ceiling"], "not measured")));
     section("Machine", Some(key_value_table(&run["machine"], "unknown")));
@@ -81,15 +84,9 @@ pub(crate) fn render_page(run: &Value) -> String {
 }
 
 /// Returns a copy of the run's JSON without values that the page would show twice. The baseline's
-/// median synced-write latency is stored under two keys, and in a closed-loop workload the service
-/// times equal the latencies.
+/// median synced-write latency is stored under two keys.
 fn without_redundant_values(run: &Value) -> Value {
-    let mut shown = super::with_phase_summaries(run.clone());
-    for PhaseView { name, json, .. } in measured_phases(run) {
-        if json["loop"] == "closed" {
-            shown[name]["service_latency_us"] = Value::Null;
-        }
-    }
+    let mut shown = run.clone();
     if let Some(Value::Object(synced)) = shown.pointer_mut("/ceiling/sync_write_latency_us") {
         synced.retain(|key, _| key != "p50");
     }
@@ -160,10 +157,9 @@ fn format_date(unix_s: f64) -> String {
 /// A row of a table with one column per phase: its label, and the JSON pointer to its value.
 type RowLabelAndJsonPointer = (&'static str, &'static str);
 
-const METRIC_ROWS: [RowLabelAndJsonPointer; 17] = [
-    ("MB/s with the final sync, median round", "/with_sync/mb_per_s"),
-    ("% of raw speed with its sync", "/summary/with_sync/share"),
-    ("MB/s, median round (append: burst)", "/mb_per_s"),
+const METRIC_ROWS: [RowLabelAndJsonPointer; 15] = [
+    ("MB/s, median round", "/mb_per_s"),
+    ("MB/s of the burst, median round", "/burst/mb_per_s"),
     ("messages per second, median round", "/messages_per_s"),
     ("operations per second, median round", "/operations_per_s"),
     ("operations, all rounds", "/operations"),
@@ -176,8 +172,7 @@ const METRIC_ROWS: [RowLabelAndJsonPointer; 17] = [
     ("max", "/latency_us/max"),
     ("service time p50", "/service_latency_us/p50"),
     ("service time p99", "/service_latency_us/p99"),
-    ("% of raw speed (append: burst)", "/summary/raw/share"),
-    ("% of matched speed (append: burst)", "/summary/matched/share"),
+    ("MB/s of the matched baseline", "/matched_mb_per_s"),
 ];
 
 const RESOURCE_USAGE_ROWS: [RowLabelAndJsonPointer; 25] = [
@@ -207,14 +202,6 @@ const RESOURCE_USAGE_ROWS: [RowLabelAndJsonPointer; 25] = [
     ("peak memory, MB", "/usage/peak_rss_bytes"),
     ("page cache growth, MB", "/usage/page_cache_growth_bytes"),
 ];
-
-fn metrics_table(phases: &[PhaseView<'_>]) -> String {
-    render_phase_table(phases, &METRIC_ROWS)
-}
-
-fn resource_usage_table(phases: &[PhaseView<'_>]) -> String {
-    render_phase_table(phases, &RESOURCE_USAGE_ROWS)
-}
 
 /// Returns the factor that converts a JSON value to the table's unit: bytes to MB, and fractions to
 /// percent.

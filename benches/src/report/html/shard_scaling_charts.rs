@@ -8,18 +8,18 @@ use super::plot::{Axis, Plot};
 /// Renders all charts. `points` must be ordered by shard count.
 pub(super) fn render_charts(points: &[Value]) -> String {
     [
-        render_chart(points, "Appends per shard, with the final sync", "/append/with_sync", true),
+        render_chart(points, "Appends per shard, with the final sync", "/append", true),
         render_chart(points, "Cold polls per shard", "/poll", true),
-        render_chart(points, "Appends in total, with the final sync", "/append/with_sync", false),
+        render_chart(points, "Appends in total, with the final sync", "/append", false),
         render_chart(points, "Cold polls in total", "/poll", false),
-        render_chart(points, "Append bursts per shard", "/append", true),
-        render_chart(points, "Append bursts in total", "/append", false),
+        render_chart(points, "Append bursts per shard", "/append/burst", true),
+        render_chart(points, "Append bursts in total", "/append/burst", false),
     ]
     .concat()
 }
 
 fn render_chart(points: &[Value], title: &str, path: &str, per_shard: bool) -> String {
-    if points.iter().all(|point| point.pointer(path).is_none()) {
+    if points.iter().all(|point| point.pointer(&format!("{path}/mb_per_s")).is_none()) {
         return String::new();
     }
     let positions = || (0..).map(f64::from);

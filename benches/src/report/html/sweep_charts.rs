@@ -8,10 +8,10 @@ use super::plot::{Axis, Plot};
 /// Renders all charts. `points` must be ordered by batch size.
 pub(super) fn render_charts(points: &[Value]) -> String {
     [
-        render_chart(points, "Appends, with the final sync", "MB/s", "/append/with_sync/mb_per_s"),
+        render_chart(points, "Appends, with the final sync", "MB/s", "/append/mb_per_s"),
         render_chart(points, "Cold polls", "MB/s", "/poll/mb_per_s"),
         render_chart(points, "Read amplification", "bytes read per byte", "/read_amplification"),
-        render_chart(points, "Append bursts", "MB/s", "/append/mb_per_s"),
+        render_chart(points, "Append bursts", "MB/s", "/append/burst/mb_per_s"),
     ]
     .concat()
 }

@@ -101,7 +101,7 @@ fn the_page_is_well_formed_and_loads_no_external_resources() {
     }
     // The page shows the metrics and the three charts, and marks the machine as unknown.
     for words in
-        ["1,800", "90 % of raw", "raw I/O baseline: sequential write", "unknown", "durable"]
+        ["1,800", "75 % of raw", "raw I/O baseline: sequential write", "unknown", "durable"]
     {
         assert!(page.contains(words), "{words}");
     }
@@ -135,6 +135,11 @@ fn markup_injected_into_the_json_is_escaped() {
 
 #[test]
 fn incomplete_or_malformed_results_still_render_a_well_formed_page() {
+    for key in ["/append", "/append/rounds/0", "/append/burst", "/ceiling", "/ratio", "/settings"] {
+        let mut old: Value = serde_json::from_str(include_str!("../schema-1.json")).unwrap();
+        *old.pointer_mut(key).unwrap() = json!("text");
+        check_well_formed(&render_page(&crate::report::upgrade::upgrade_run(old))).unwrap();
+    }
     for run in [json!(null), json!([]), json!({}), json!({"phases": 3, "machine": "x"})] {
         check_well_formed(&render_page(&run)).unwrap();
     }

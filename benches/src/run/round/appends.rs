@@ -118,12 +118,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             &rates(|raw| raw.concurrent_reads),
             &mut results.notes,
         );
-        let synced = overall_rate(&rates(|raw| Some(raw.writes_with_final_sync))).map(|raw| {
-            (mb_per_s(append.bytes, append.elapsed().max(synced_at - append.start())), raw)
-        });
+        let synced = overall_rate(&rates(|raw| Some(raw.writes_with_final_sync)));
+        let final_sync_time = synced_at.saturating_duration_since(append.end);
         let equal_syncs = match (synced, used.engine_syncs) {
             // That baseline does not read, so it is not comparable to appends during a catch-up.
-            (Some((_, raw)), Some(syncs)) if settings.catch_up_consumers == 0 => {
+            (Some(raw), Some(syncs)) if settings.catch_up_consumers == 0 => {
                 self.run_baseline_at_engine_sync_rate(syncs, append.bytes, raw)?
             }
             _ => None,
@@ -144,12 +143,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         // The matched baseline writes without concurrent reads, so it is not comparable to appends
         // during a catch-up.
         let matched = matched.filter(|_| settings.catch_up_consumers == 0);
-        if let Some(round) = self.record_phase(results, "append", (append, used.clone()), written) {
-            (
-                round.workload_matched_baseline_mb_per_s,
-                round.synced_engine_and_baseline_mb_per_s,
-                round.same_sync_rate_baseline,
-            ) = (matched, synced, equal_syncs);
+        if let Some(round) = self.record_phase(results, "append", (append, used.clone()), synced) {
+            round.final_sync_time = Some(final_sync_time);
+            round.burst_baseline_mb_per_s = written;
+            round.workload_matched_baseline_mb_per_s = matched;
+            round.same_sync_rate_baseline = equal_syncs;
             round.use_fastest_baselines();
         }
         for (name, stats, baseline_rate) in [("tail", tail, written), ("catch_up", catch_up, read)]

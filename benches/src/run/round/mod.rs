@@ -20,7 +20,7 @@ use crate::phases::segment_verification::{self, TopicToVerify, topic_dir};
 use crate::phases::{RoundContext, poll};
 use crate::raw_io::paired_runs::{self, run_baseline_and_engine};
 use crate::raw_io::{RawIo, RawIoError, WorkloadMatchedBaseline};
-use crate::results::{PhaseMetric, PhaseRound};
+use crate::results::PhaseRound;
 use crate::run::kept_rounds::KeptRoundRecord;
 use crate::run_error::RunError;
 use crate::stats::{mb_per_s, overall_rate};
@@ -102,21 +102,9 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             matched.remove_files(&self.baseline)?;
         }
         if self.work_dir.keeps() && self.settings.has_step(RoundStep::Append) {
-            self.kept_round_record(number, state.sent).save(self.work_dir)?;
+            KeptRoundRecord::new(self.settings, number, state.sent).save(self.work_dir)?;
         }
         Ok(self.work_dir.remove_round(number)?)
-    }
-
-    /// Returns the record that the `verify` command needs to check this round's kept files.
-    fn kept_round_record(&self, round: u32, sent: SentBatchCounts) -> KeptRoundRecord {
-        let Settings { seed, batch_sizes: ref sizes, ref log, .. } = *self.settings;
-        KeptRoundRecord {
-            round,
-            seed,
-            batch_sizes: sizes.clone(),
-            has_retention: log.has_retention(),
-            sent,
-        }
     }
 
     /// Runs the cold poll phase. The engine is reopened first, so that the data comes from the disk
@@ -267,7 +255,9 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         let used = begun.get().map(|(synced, journaled, meter): &(_, _, UsageMeter)| {
             let used = meter.stop();
             let journal = journal().zip(*journaled).map(|(after, before)| after.since(before));
-            ResourceUsage { journal, ..used }.with_engine_syncs(*synced, syncs())
+            let engine_syncs =
+                syncs().zip(*synced).map(|(after, before)| after.saturating_sub(before));
+            ResourceUsage { journal, engine_syncs, ..used }
         });
         Ok((measured, used.unwrap_or_default()))
     }
@@ -325,41 +315,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         if stats.service_time.count() == 0 {
             return None;
         }
-        let elapsed = stats.elapsed();
-        let engine_value = match phase.metric {
-            PhaseMetric::MbPerS => mb_per_s(stats.bytes, elapsed),
-            PhaseMetric::OperationsPerS => {
-                stats.service_time.count() as f64 / elapsed.as_secs_f64()
-            }
-            PhaseMetric::MedianLatencyUs => stats.service_time.percentile_us(50.0),
-            PhaseMetric::ElapsedMs => elapsed.as_secs_f64() * 1e3,
-        };
         let started_after = stats.start().saturating_duration_since(self.run_start);
-        let PhaseStats {
-            bytes,
-            messages,
-            service_time,
-            response_time,
-            throughput_series,
-            latency_by_second,
-            ..
-        } = stats;
-        phase.rounds.push(PhaseRound {
-            start_time_in_run: started_after,
-            elapsed,
-            bytes,
-            messages,
-            service_time,
-            response_time,
-            throughput_series,
-            latency_by_second,
-            resource_usage: usage,
-            engine_metric_value: engine_value,
-            baseline_metric_value: baseline_value,
-            workload_matched_baseline_mb_per_s: None,
-            synced_engine_and_baseline_mb_per_s: None,
-            same_sync_rate_baseline: None,
-        });
+        phase.rounds.push(PhaseRound::new(started_after, stats, usage, baseline_value));
         phase.rounds.last_mut()
     }
 }

@@ -1,10 +1,9 @@
 //! Measures the engine's startup time, and checks that acknowledged batches survive a kill.
 
-use std::fs;
 use std::time::Instant;
 
 use super::{RoundRunner, RoundState, RunResults, none_if_interrupted};
-use crate::crash::{self, KilledProcess, WriterProcess};
+use crate::crash::{self, WriterProcess};
 use crate::engine_adapter::EngineOpener;
 use crate::phases::phase_stats::PhaseStats;
 use crate::run_error::RunError;
@@ -31,8 +30,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             // Kill the process while it is still appending.
             kill_after_acks: batches.div_ceil(4),
         };
-        let KilledProcess { acked_batches: acked } =
-            appender.run_and_kill(&state.sent, self.interrupt)?;
+        let acked = appender.run_and_kill(&state.sent, self.interrupt)?;
         self.measure_startup(state, results, "open_killed", true)?;
         let context = self.round_context(state.number, &self.content);
         let engine = state.engine.as_ref().expect("opened before");
@@ -50,14 +48,14 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         after_kill: bool,
     ) -> Result<(), RunError> {
         self.work_dir.settle()?;
-        let read_before = process_bytes_read();
         let meter = UsageMeter::start(self.work_dir.path());
         let start = Instant::now();
         state.engine = Some(self.open_engine(&state.dir, after_kill)?);
         let mut stats = PhaseStats::new(start);
-        let bytes = process_bytes_read().saturating_sub(read_before);
-        stats.record_phase_as_one_operation(bytes, Instant::now());
+        let opened_at = Instant::now();
         let used = meter.stop();
+        let bytes = used.process_read_bytes.unwrap_or(0);
+        stats.record_phase_as_one_operation(bytes, opened_at);
         self.work_dir.settle()?;
         let bytes = bytes.max(4096);
         let shape = self.settings.baseline_shape;
@@ -68,12 +66,4 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         self.record_phase(results, name, (stats, used), none_if_interrupted(baseline_ms)?);
         Ok(())
     }
-}
-
-/// Returns the bytes that this process has read from storage so far, or 0 if the kernel does not
-/// count them.
-fn process_bytes_read() -> u64 {
-    let text = fs::read_to_string("/proc/self/io").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("read_bytes: "));
-    line.and_then(|bytes| bytes.parse().ok()).unwrap_or(0)
 }
