@@ -355,7 +355,7 @@ fn measure_baseline(
     print_warnings(given.raw_io_baseline_warnings(args));
     let work_dir = acquire_work_dir(&args.work_dir)?;
     work_dir.need_space(sweep::disk_bytes_needed(args), Some("--total"))?;
-    let machine = Machine::detect(work_dir.path());
+    let machine = Machine::detect(work_dir.path()).with_background_load();
     let live = LiveCounters::default();
     let raw_io = RawIo::new(work_dir.raw_io_dir()?, interrupt).with_live_counters(&live);
     let quiet = outputs.is_quiet();
@@ -368,7 +368,7 @@ fn measure_baseline(
     match sweep.is_empty() {
         true => print_notice(NOTHING_MEASURED_NOTICE),
         false if quiet => {}
-        false => print_wrapped(|out| sweep.print(out))?,
+        false => print_within(NARROW, |out| sweep.print(out))?,
     }
     outputs.write_json(&sweep)?;
     report_kept_files(&work_dir);

@@ -79,6 +79,15 @@ impl Machine {
         Machine { background_load: BackgroundCpuLoad::sample(), ..self }
     }
 
+    /// Returns the warnings that apply to any measurement on this machine.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let in_memory = self.file_system.as_ref().and_then(Mount::ram_backed_warning);
+        in_memory
+            .into_iter()
+            .chain(self.background_load.and_then(BackgroundCpuLoad::warning))
+            .collect()
+    }
+
     /// Returns a note if the file system is known to improve the results artificially.
     pub(crate) fn file_system_note(&self) -> Option<&'static str> {
         (self.has_ext4_journal == Some(false)).then_some(

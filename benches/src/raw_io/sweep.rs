@@ -35,6 +35,8 @@ pub(crate) struct SweepResults {
     program: ProgramJson,
     machine: Machine,
     pub(crate) ended: RunEndReason,
+    /// Warnings that the results may be unreliable.
+    doubts: Vec<String>,
     /// Completed rounds.
     rounds: u32,
     /// Null if no measurement completed.
@@ -131,6 +133,7 @@ pub(crate) fn measure(
         ..ConcurrentWriteResults::default()
     });
     let mut sweep = SweepResults {
+        doubts: machine.warnings(),
         machine,
         sequential: sequential.collect(),
         concurrent: concurrent.collect(),
@@ -196,7 +199,7 @@ impl SweepResults {
         self.kernel_features.is_none()
     }
 
-    /// Prints the tables, and then the setup.
+    /// Prints the tables, and then the setup and the warnings.
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
         let size = |bytes: usize| size::format_block_size(bytes as u64);
         let time = |latency: &Latency, percent| format_time(latency.percentile_us(percent));
@@ -242,7 +245,7 @@ impl SweepResults {
         if let Some(features) = &self.kernel_features {
             features.print("raw I/O baseline:", out)?;
         }
-        Ok(())
+        self.doubts.iter().try_for_each(|doubt| writeln!(out, "warning: {doubt}"))
     }
 }
 

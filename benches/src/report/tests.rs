@@ -525,6 +525,24 @@ fn the_saturated_resource_is_reported_as_the_bottleneck() {
 }
 
 #[test]
+fn a_device_that_did_much_more_than_the_run_causes_one_warning() {
+    // A round lasts 1.5 s, and has 1000 operations.
+    for (own_mb, device_mb, warns) in
+        [(100, 1000, true), (1000, 1900, false), (1, 25, false), (1, 45, false), (1, 50, true)]
+    {
+        let mut results = sample_results();
+        for round in results.phases.iter_mut().flat_map(|phase| &mut phase.rounds) {
+            round.resource_usage.process_written_bytes = Some(own_mb * 1_000_000);
+            round.resource_usage.device_written_bytes = Some(device_mb * 1_000_000);
+            round.resource_usage.device_writes = Some(2000);
+        }
+        let warnings = warnings_of(&results);
+        assert_eq!(warnings.len(), usize::from(warns), "{device_mb} MB: {warnings:?}");
+        assert_eq!(warnings.concat().contains("another program"), warns);
+    }
+}
+
+#[test]
 fn a_busy_machine_causes_a_warning() {
     let warnings = |cpu_utilisation| {
         let load = Some(crate::machine::BackgroundCpuLoad { cpu_utilisation, load_average: 15.0 });

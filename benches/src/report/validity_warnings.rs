@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use corelog_cli::units::HumanBytes;
+
 use super::Report;
 use super::headline::has_meaningful_share;
-use crate::machine::{BackgroundCpuLoad, Mount};
 use crate::results::{IntervalTotals, MEANINGFUL_PHASE_DURATION_MIN, Pacing, Phase, PhaseMetric};
 use crate::run::RunEndReason;
 use crate::stats::{mb_per_s, median};
@@ -28,12 +29,17 @@ const THROUGHPUT_DRIFT_MAX: f64 = 0.25;
 /// The fraction of the scheduled operations that a phase must complete to count as on schedule.
 const MIN_FRACTION_OF_SCHEDULED_RATE: f64 = 0.95;
 
+/// Traffic of other programs below this many bytes per second causes no warning.
+const OTHER_TRAFFIC_BYTES_PER_S_MIN: f64 = 20e6;
+
+/// What a file system may write for one operation without charging it to the process.
+const FILE_SYSTEM_BYTES_PER_OPERATION: u64 = 16 << 10;
+
 impl Report<'_> {
     /// Returns one message per problem found.
     pub(crate) fn validity_warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        warnings.extend(self.machine.file_system.as_ref().and_then(Mount::ram_backed_warning));
-        warnings.extend(self.machine.background_load.and_then(BackgroundCpuLoad::warning));
+        let mut warnings = self.machine.warnings();
+        warnings.extend(self.results.phases.iter().find_map(other_traffic_warning));
         warnings.extend(self.more_shards_than_cpus_warning());
         // `--total` is divided among the rounds, so raising only `--rounds` makes each round
         // shorter.
@@ -127,6 +133,25 @@ impl Report<'_> {
             )
         })
     }
+}
+
+/// Warns if the device moved more than twice the bytes that this process can account for.
+fn other_traffic_warning(phase: &Phase) -> Option<String> {
+    let usage = phase.usage();
+    let device = usage.device_bytes()?;
+    let own = usage.process_read_bytes? + usage.process_written_bytes?;
+    let syncs_max = phase.service_time().count().min(usage.device_writes?);
+    let others = device.checked_sub(own + syncs_max * FILE_SYSTEM_BYTES_PER_OPERATION)?;
+    let is_notable = others > own && others as f64 >= OTHER_TRAFFIC_BYTES_PER_S_MIN * usage.wall_s;
+    (is_notable && phase.is_long_enough_to_analyse()).then(|| {
+        format!(
+            "The device moved {} during {}, and this run only {}: another program is probably \
+             using the disk. Measure when the disk is idle.",
+            HumanBytes(device),
+            phase.name,
+            HumanBytes(own),
+        )
+    })
 }
 
 /// Warns if the journal wrapped around too few times. The journal can absorb a short burst and

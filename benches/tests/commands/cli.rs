@@ -1,6 +1,7 @@
 //! Tests of the behaviour that scripts rely on: exit statuses, remaining files and JSON keys.
 
-use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, thread};
 
 use crate::support::{
     BenchProcess, assert_matches_schema, bench_command, describe_output, empty_test_dir,
@@ -169,11 +170,7 @@ fn a_run_adapts_to_low_open_file_and_locked_memory_limits() {
 
 #[test]
 fn many_shards_on_one_cpu_run_with_a_warning() {
-    // The child inherits the affinity of this thread.
-    let pinned = std::thread::spawn(|| {
-        let mut cpus = CpuSet::new();
-        cpus.set(sched_getcpu());
-        sched_setaffinity(None, &cpus).unwrap();
+    on_one_cpu(|| {
         let dir = empty_test_dir("many-shards");
         // With epoll, the shards use none of the locked memory that concurrent tests share.
         let run = "run fsync --runtime epoll --rounds 1 --durable-samples 1 --durable-time 10ms \
@@ -182,5 +179,36 @@ fn many_shards_on_one_cpu_run_with_a_warning() {
         assert!(printed.contains("more shards (17) than CPUs (1)"), "{printed}");
         assert!(run_bench(&dir, &format!("{run} --shards 65"), 2).contains("lower --shards"));
     });
-    pinned.join().unwrap();
+}
+
+#[test]
+fn the_ceiling_command_warns_of_a_busy_machine() {
+    static IS_DONE: AtomicBool = AtomicBool::new(false);
+    let dir = empty_test_dir("ceiling-busy");
+    let flags = "ceiling --total 64KiB --blocks 4KiB --depths 1 --rounds 1 --synced-samples 0 \
+                 --synced-time 0s --json a";
+    on_one_cpu(|| {
+        thread::spawn(|| {
+            while !IS_DONE.load(Ordering::Relaxed) {
+                std::hint::spin_loop();
+            }
+        });
+        let output = bench_command(&dir).args(flags.split_whitespace()).output();
+        IS_DONE.store(true, Ordering::Relaxed);
+        let printed = describe_output(&output.unwrap());
+        assert!(printed.contains("\nwarning: The machine was busy"), "{printed}");
+    });
+    assert!(read_json(&dir.join("a"))["doubts"].to_string().contains("was busy"));
+}
+
+/// Runs `test` on a pinned thread. The threads and processes that it starts inherit the CPU.
+fn on_one_cpu(test: impl FnOnce() + Send) {
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut cpus = CpuSet::new();
+            cpus.set(sched_getcpu());
+            sched_setaffinity(None, &cpus).unwrap();
+            test();
+        });
+    });
 }

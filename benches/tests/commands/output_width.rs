@@ -10,7 +10,7 @@ fn assert_fits(text: &str, columns: usize) {
 }
 
 #[test]
-fn run_and_compare_fit_80_columns_and_other_reports_fit_120() {
+fn run_ceiling_and_compare_fit_80_columns_and_other_reports_fit_120() {
     let dir = empty_test_dir("width");
     let small = "--total 100K --rounds 1 --shards 1 --batch-messages 10 --durable-samples 5";
     for command in [
@@ -19,18 +19,14 @@ fn run_and_compare_fit_80_columns_and_other_reports_fit_120() {
         &format!("run scale {small}"),
         &format!("run sweep {small} --partitions 1"),
         "compare a b",
+        "ceiling --total 64KiB --blocks 4KiB --depths 1 --rounds 1 --synced-time 1ms",
     ] {
         let output = bench_command(&dir).args(command.split(' ')).output().unwrap();
         assert!(output.status.success(), "{}", describe_output(&output));
         assert_fits(&String::from_utf8(output.stdout).unwrap(), 80);
         assert_fits(&String::from_utf8(output.stderr).unwrap(), 120);
     }
-    for command in [
-        "compare a b --verbose",
-        "ceiling --total 64KiB --blocks 4KiB --depths 1 --rounds 1 --synced-time 0s",
-        "crash --lives 1 --batches 5",
-        "doctor",
-    ] {
+    for command in ["compare a b --verbose", "crash --lives 1 --batches 5", "doctor"] {
         assert_fits(&run_bench(&dir, command, 0), 120);
     }
 }
