@@ -6,7 +6,9 @@ use std::io::{self, Write};
 
 use super::metrics::{BURST_KEY, is_latency_phase};
 use super::{Comparison, MetricRow, NEGLIGIBLE_RELATIVE_CHANGE, Verdict};
-use crate::report::headline::{BURST_TITLE, has_meaningful_share, is_startup, phase_title};
+use crate::report::headline::{
+    APPEND_PHASES, BURST_TITLE, has_meaningful_share, is_startup, phase_title,
+};
 use crate::report::summary::ratio_key;
 use crate::table::format_table;
 use crate::units::{format_percent, format_short_quantity};
@@ -98,7 +100,7 @@ impl Comparison {
             figure,
             share.filter(|_| has_meaningful_share(phase) && !is_burst),
             own("  p99", time, "latency_us.p99").filter(|_| !is_startup(phase)),
-            own("  slowest", time, "latency_us.max").filter(|_| phase == "append"),
+            own("  slowest", time, "latency_us.max").filter(|_| APPEND_PHASES.contains(&phase)),
         ];
         rows.into_iter().flatten().collect()
     }

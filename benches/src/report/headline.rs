@@ -15,6 +15,10 @@ const NOTABLE_BASELINE_DIFFERENCE: f64 = 0.1;
 /// The name of the append phase's figure if its time ends at the last acknowledgement.
 pub(crate) const BURST_TITLE: &str = "append, burst";
 
+/// The phases whose operations are appends.
+pub(crate) const APPEND_PHASES: [&str; 4] =
+    ["append", "durable", "durable_shared", "durable_spread"];
+
 /// Returns the plain name of a phase's main figure.
 pub(crate) fn phase_title(phase: &str) -> &str {
     match phase {
@@ -87,10 +91,10 @@ pub(super) fn findings(run: &Value) -> Vec<String> {
 }
 
 fn slowest_append(run: &Value) -> Option<String> {
-    let max_us = |phase: &str| run[phase]["latency_us"]["max"].as_f64();
-    let durable = || ["durable", "durable_shared", "durable_spread"].into_iter().filter_map(max_us);
-    let slowest = max_us("append").or_else(|| durable().reduce(f64::max))?;
-    let start = if run["append"]["loop"] == "open" { " from its scheduled start" } else { "" };
+    let maximum = |name| Some((run[name]["latency_us"]["max"].as_f64()?, &run[name]));
+    let maxima = APPEND_PHASES.into_iter().filter_map(maximum);
+    let (slowest, phase) = maxima.max_by(|a, b| a.0.total_cmp(&b.0))?;
+    let start = if phase["loop"] == "open" { " from its scheduled start" } else { "" };
     Some(format!("The slowest append took {}{start}.", format_time(slowest)))
 }
 

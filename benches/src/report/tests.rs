@@ -543,6 +543,17 @@ fn a_device_that_did_much_more_than_the_run_causes_one_warning() {
 }
 
 #[test]
+fn the_slowest_append_is_the_slowest_of_all_phases_that_append() {
+    let mut results = sample_results();
+    results.phases[0].pacing = Pacing::OpenLoop { operations_per_s: 1.0 };
+    results.phases[1].rounds[0].stats.service_time.record(Duration::from_secs(9));
+    results.phases[2].rounds[0].stats.service_time.record(Duration::from_secs(7));
+    for shown in with_report(&results, render_text_and_html) {
+        assert!(shown.contains("The slowest append took 7 s."), "{shown}");
+    }
+}
+
+#[test]
 fn a_busy_machine_causes_a_warning() {
     let warnings = |cpu_utilisation| {
         let load = Some(crate::machine::BackgroundCpuLoad { cpu_utilisation, load_average: 15.0 });

@@ -32,13 +32,18 @@ fn text_html_compare_and_json_show_the_same_values() {
         let cells = text_between(&text, title, "\n").split("  ").map(str::trim);
         cells.filter(|cell| !cell.is_empty()).nth(column).unwrap()
     };
+    let max_us = |phase: &str| run[phase]["latency_us"]["max"].as_f64();
+    let slowest = if max_us("durable") > max_us("append") { "durable" } else { "append" };
     let append = "append with the final sync";
     let durable = "single durable append, p50";
     for (key, shown) in [
         ("durable.latency_us.p50", cell(durable, 0)),
         ("ratio.append", cell(append, 2)),
         ("append.latency_us.p99", cell(append, 3)),
-        ("append.latency_us.max", text_between(&text, "The slowest append took ", ".\n")),
+        (
+            &format!("{slowest}.latency_us.max"),
+            text_between(&text, "The slowest append took ", ".\n"),
+        ),
         ("ratio.poll", cell("cold poll", 2)),
     ] {
         let value = key.split('.').fold(&run, |value, key| &value[key]).as_f64().unwrap();
