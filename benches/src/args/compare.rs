@@ -16,16 +16,16 @@ pub(crate) struct CompareArgs {
     #[arg(value_name = "A")]
     pub(crate) a: FileList,
 
-    /// Results after the change, in the same form
-    #[arg(value_name = "B")]
-    pub(crate) b: FileList,
+    /// Results after the change, in the same form; not needed to check limits on A's values
+    #[arg(value_name = "B", required_unless_present = "fail_if")]
+    pub(crate) b: Option<FileList>,
 
-    /// Exit with status 1 if EXPR holds: a change such as `append.mb_per_s<-5%`, or an absolute
-    /// limit such as `value:append.mb_per_s<1000`; repeatable
+    /// Exit with status 1 if EXPR holds: a change such as `append.mb_per_s<-5%`, or a limit such
+    /// as `durable.p99>10ms` or `value:append.mb_per_s<1000`; repeatable
     ///
     /// A change is in percent of A (`durable.p99>10%`) or in the metric's unit (`durable.p99>+50`).
     /// If the rounds are too noisy or too few, the output says "cannot tell" and the status is 3. `value:`
-    /// tests B alone, regardless of noise.
+    /// and a time without a sign test the last result alone, regardless of noise.
     #[arg(long, value_name = "EXPR")]
     pub(crate) fail_if: Vec<FailIfCondition>,
 
@@ -138,7 +138,7 @@ mod tests {
         else {
             unreachable!("compare was asked for")
         };
-        assert_eq!((args.a.0.len(), args.b.0.len(), args.fail_if.len()), (2, 1, 2));
+        assert_eq!((args.a.0.len(), args.b.unwrap().0.len(), args.fail_if.len()), (2, 1, 2));
         assert_eq!((args.confidence, args.json), (0.95, false));
         for (flags, word) in [
             ("a", "<B>"),

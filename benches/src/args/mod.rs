@@ -34,7 +34,7 @@ pub(crate) use self::output::OutputArgs;
 pub(crate) use self::percentiles::Percentiles;
 pub(crate) use self::raw_io_baseline::RawIoBaselineArgs;
 pub(crate) use self::run::RunArgs;
-pub(crate) use self::units::RangeArg;
+pub(crate) use self::units::{DurationArg, RangeArg};
 pub(crate) use self::verify::VerifyArgs;
 pub(crate) use self::work_dir::WorkDirArgs;
 

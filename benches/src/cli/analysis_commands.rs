@@ -31,10 +31,12 @@ const EXIT_CHECK_FAILED: u8 = 1;
 const EXIT_INCONCLUSIVE: u8 = 3;
 
 pub(crate) fn compare_run_results(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
-    check_stdout_is_not_an_input(args.a.0.iter().chain(&args.b.0))?;
+    check_stdout_is_not_an_input(args.a.0.iter().chain(args.b.iter().flat_map(|b| &b.0)))?;
     let a = load_result_set(&args.a)?;
-    let b = load_result_set(&args.b)?;
-    let mut comparison = compare::compare(&a, &b, args.confidence);
+    let mut comparison = match &args.b {
+        Some(b) => compare::compare(&a, &load_result_set(b)?, args.confidence),
+        None => compare::values_of(&a, args.confidence),
+    };
     if comparison.rows.is_empty() {
         return Err("neither side contains `run` metrics".into());
     }

@@ -1,9 +1,11 @@
 //! `--fail-if`: conditions under which a comparison fails.
 
+use std::fmt::Display;
 use std::str::FromStr;
 
 use super::metrics::BURST_KEY;
 use super::{Comparison, MetricRow};
+use crate::args::DurationArg;
 
 /// The prefix of a condition that tests the second result's value instead of the change.
 const ABSOLUTE_LIMIT_PREFIX: &str = "value:";
@@ -21,6 +23,8 @@ pub(crate) struct FailIfCondition {
     metric_key: String,
     operator: Operator,
     limit: f64,
+    /// Whether the limit was given as a time, and so is in microseconds.
+    is_time: bool,
     quantity: TestedQuantity,
 }
 
@@ -33,6 +37,8 @@ enum TestedQuantity {
     AbsoluteChange,
     /// The value in the second result.
     NewValue,
+    /// A bare number, which is a limit on the value if there is only one result.
+    Ambiguous,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,7 +61,7 @@ impl Operator {
 }
 
 const SYNTAX_HINT: &str =
-    "use the form `append.mb_per_s<-5%`, `durable.p99>10%` or `value:append.mb_per_s<1000`";
+    "use the form `append.mb_per_s<-5%`, `durable.p99>10ms` or `value:append.mb_per_s<1000`";
 
 impl FromStr for FailIfCondition {
     type Err = String;
@@ -72,14 +78,17 @@ impl FromStr for FailIfCondition {
         let key = key.trim();
         let limit = limit.trim();
         let of_value = key.strip_prefix(ABSOLUTE_LIMIT_PREFIX).map(str::trim_start);
-        let key = of_value.unwrap_or(key);
+        let key = of_value.unwrap_or(key).trim_start_matches('.');
         if key.is_empty() {
             return Err(format!("missing metric before the operator; {SYNTAX_HINT}"));
         }
         let number = limit.strip_suffix('%').map(str::trim_end);
         let parsed = number.unwrap_or(limit).parse::<f64>().ok().filter(|limit| limit.is_finite());
-        let limit_value = parsed
-            .ok_or_else(|| format!("`{limit}` is not a number or percentage; {SYNTAX_HINT}"))?;
+        let time_us = parse_signed_time_us(limit);
+        let limit_value = parsed.or(time_us).ok_or_else(|| {
+            format!("`{limit}` is not a number, time or percentage; {SYNTAX_HINT}")
+        })?;
+        let is_time = parsed.is_none();
         let quantity = match (of_value, number) {
             (Some(_), Some(_)) => {
                 return Err(format!(
@@ -89,12 +98,8 @@ impl FromStr for FailIfCondition {
             (Some(_), None) => TestedQuantity::NewValue,
             (None, Some(_)) => TestedQuantity::PercentChange,
             (None, None) if limit.starts_with(['+', '-']) => TestedQuantity::AbsoluteChange,
-            (None, None) => {
-                return Err(format!(
-                    "write '{ABSOLUTE_LIMIT_PREFIX}{text}' for a limit on B, or +{limit} for a \
-                     change from A to B"
-                ));
-            }
+            (None, None) if is_time => TestedQuantity::NewValue,
+            (None, None) => TestedQuantity::Ambiguous,
         };
         Ok(FailIfCondition {
             expression: text.to_owned(),
@@ -105,9 +110,16 @@ impl FromStr for FailIfCondition {
                 .to_owned(),
             operator,
             limit: limit_value,
+            is_time,
             quantity,
         })
     }
+}
+
+fn parse_signed_time_us(text: &str) -> Option<f64> {
+    let time: DurationArg = text.strip_prefix(['+', '-']).unwrap_or(text).parse().ok()?;
+    let sign = if text.starts_with('-') { -1.0 } else { 1.0 };
+    Some(sign * time.0.as_nanos() as f64 / 1e3)
 }
 
 /// The result of evaluating a condition for one metric.
@@ -145,19 +157,36 @@ impl FailIfCondition {
         &self,
         comparison: &Comparison,
     ) -> Result<Vec<FailIfResult>, FailIfError> {
+        let is_single = comparison.old_results_name.is_none();
+        match self.quantity {
+            TestedQuantity::Ambiguous if !is_single => {
+                return Err(self.error(format_args!(
+                    "write '{ABSOLUTE_LIMIT_PREFIX}{}' for a limit on B, or +{} for a change from \
+                     A to B",
+                    self.expression, self.limit
+                )));
+            }
+            TestedQuantity::PercentChange | TestedQuantity::AbsoluteChange if is_single => {
+                return Err(self.error("a limit on a change needs two results"));
+            }
+            _ => {}
+        }
         let rows: Vec<&MetricRow> =
             comparison.rows.iter().filter(|row| self.matches_key(&row.key)).collect();
         if rows.is_empty() {
             let keys: Vec<&str> = comparison.rows.iter().map(|row| row.key.as_str()).collect();
-            let what = format!(
-                "--fail-if {}: neither result has {}; available metrics: {}",
-                self.expression,
+            let which = if is_single { "the result has no" } else { "neither result has" };
+            return Err(self.error(format_args!(
+                "{which} {}; available metrics: {}",
                 self.metric_key,
                 keys.join(", ")
-            );
-            return Err(FailIfError(what));
+            )));
         }
         rows.iter().map(|row| self.evaluate_row(row)).collect()
+    }
+
+    fn error(&self, problem: impl Display) -> FailIfError {
+        FailIfError(format!("--fail-if {}: {problem}", self.expression))
     }
 
     fn matches_key(&self, key: &str) -> bool {
@@ -169,11 +198,13 @@ impl FailIfCondition {
     }
 
     fn evaluate_row(&self, row: &MetricRow) -> Result<FailIfResult, FailIfError> {
-        let missing = || {
-            let side = if row.new_value.is_none() { "second" } else { "first" };
-            let key = &row.key;
-            FailIfError(format!("--fail-if {}: the {side} result has no {key}", self.expression))
-        };
+        let key = &row.key;
+        if self.is_time && !key.contains("_us") {
+            return Err(self.error(format_args!("{key} is not a time")));
+        }
+        let side = if row.new_value.is_none() { "second" } else { "first" };
+        let missing = || self.error(format_args!("the {side} result has no {key}"));
+
         let result = |holds, why| FailIfResult {
             expression: self.expression.clone(),
             key: row.key.clone(),
@@ -181,21 +212,19 @@ impl FailIfCondition {
             inconclusive: false,
             why,
         };
-        if self.quantity == TestedQuantity::NewValue {
+        if matches!(self.quantity, TestedQuantity::NewValue | TestedQuantity::Ambiguous) {
             let b = row.new_value.ok_or_else(missing)?;
             return Ok(result(
                 self.operator.holds(b, self.limit),
-                format!("B is {}", row.format(b)),
+                format!("the value is {}", row.format(b)),
             ));
         }
         let is_percent = self.quantity == TestedQuantity::PercentChange;
         let (Some(a), Some(b)) = (row.old_value, row.new_value) else { return Err(missing()) };
         let change = if is_percent { row.change_percent() } else { Some(b - a) };
         let change = change.ok_or_else(|| {
-            FailIfError(format!(
-                "--fail-if {}: {} was 0, so a percentage change is undefined; use a limit \
-                 without %",
-                self.expression, row.key
+            self.error(format_args!(
+                "{key} was 0, so a percentage change is undefined; use a limit without %"
             ))
         })?;
         let is_beyond = self.operator.holds(change, self.limit);

@@ -135,7 +135,8 @@ fn change_percent(ratio: f64) -> f64 {
 /// The result of comparing side A with side B.
 #[derive(Debug)]
 pub(crate) struct Comparison {
-    old_results_name: String,
+    /// `None` if a single result is only checked against limits.
+    old_results_name: Option<String>,
     new_results_name: String,
     confidence_level: f64,
     /// What the samples are: "rounds" or "runs".
@@ -179,20 +180,7 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
     }
     warnings.extend(round_size_warning(a, b));
     warnings.extend(baseline_method_warning(a, b).or_else(|| baseline_change_warning(&rows)));
-    for side in [a, b] {
-        if side.runs.iter().any(|run| run["program"]["optimised"] == false) {
-            warnings.push(format!(
-                "{} comes from an unoptimised build: use a release build",
-                side.joined_file_names()
-            ));
-        }
-        for (name, _) in
-            side.file_names.iter().zip(&side.runs).filter(|(_, run)| is_interrupted(run))
-        {
-            warnings.push(format!("{name} comes from an interrupted run, so it is partial"));
-        }
-        warnings.extend(journal_usage_warning(side));
-    }
+    warnings.extend([a, b].into_iter().flat_map(warnings_about_side));
     warnings.extend(warnings_in_result_files([a, b]));
     let sample_kind = if runs_are_samples { "runs" } else { "rounds" };
     if rows.iter().all(|row| row.ratio_confidence_interval.is_none()) {
@@ -212,7 +200,7 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
         ));
     }
     Comparison {
-        old_results_name: a.joined_file_names(),
+        old_results_name: Some(a.joined_file_names()),
         new_results_name: b.joined_file_names(),
         confidence_level: confidence,
         rounds_or_runs_label: sample_kind,
@@ -220,6 +208,33 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
         environment_differences: environment::differences(&a.runs, &b.runs),
         warnings,
     }
+}
+
+/// Returns the values and the warnings of one side alone, as side B, for limits on values.
+pub(crate) fn values_of(side: &ResultSet, confidence: f64) -> Comparison {
+    let mut comparison = compare(side, side, confidence);
+    for row in &mut comparison.rows {
+        row.old_value = None;
+        row.ratio_confidence_interval = None;
+        row.verdict = Verdict::TooFewSamples;
+    }
+    let warnings = [warnings_about_side(side), warnings_in_result_files([side, side])].concat();
+    Comparison { old_results_name: None, warnings, ..comparison }
+}
+
+fn warnings_about_side(side: &ResultSet) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if side.runs.iter().any(|run| run["program"]["optimised"] == false) {
+        warnings.push(format!(
+            "{} comes from an unoptimised build: use a release build",
+            side.joined_file_names()
+        ));
+    }
+    for (name, _) in side.file_names.iter().zip(&side.runs).filter(|(_, run)| is_interrupted(run)) {
+        warnings.push(format!("{name} comes from an interrupted run, so it is partial"));
+    }
+    warnings.extend(journal_usage_warning(side));
+    warnings
 }
 
 /// Returns the warnings that are stored in the results. Each appears once, prefixed with the names
@@ -324,7 +339,8 @@ fn baseline_change_warning(rows: &[MetricRow]) -> Option<String> {
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct ComparisonJson {
     schema: SchemaVersion<1>,
-    a: String,
+    /// Null if only one result was given, which is then `b`.
+    a: Option<String>,
     b: String,
     confidence: f64,
     #[schemars(extend("enum" = ["rounds", "runs"]))]

@@ -26,8 +26,11 @@ impl Comparison {
         detail: Detail,
         out: &mut dyn Write,
     ) -> io::Result<()> {
-        writeln!(out, "A  {}\nB  {}", self.old_results_name, self.new_results_name)?;
+        if let Some(old) = &self.old_results_name {
+            writeln!(out, "A  {old}\nB  {}", self.new_results_name)?;
+        }
         match detail {
+            _ if self.old_results_name.is_none() => self.print_warnings(Detail::Full, out)?,
             Detail::Brief => {
                 self.print_main_rows(out)?;
                 self.print_warnings(detail, out)?;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use crate::support::{empty_test_dir, run_bench};
+use crate::support::{assert_matches_schema, empty_test_dir, run_bench};
 
 /// Creates a directory with the results `a` and `b`. In `b`, one round has a stall and startup is
 /// slower.
@@ -44,6 +44,27 @@ fn a_threshold_applies_to_the_change_of_a_metric_unless_it_has_the_value_prefix(
         let printed = run_bench(&dir, &format!("compare a b --fail-if {condition}"), code);
         assert_eq!(printed.contains(&format!("'value:{condition}'")), is_ambiguous, "{printed}");
     }
+}
+
+#[test]
+fn a_threshold_may_have_a_time_and_a_leading_dot_and_a_limit_needs_one_result() {
+    let dir = dir_with_results("gates-forms");
+    for (words, code, expected) in [
+        ("a b --fail-if .append.latency_us.max>10ms", 0, "the value is 900 us"),
+        ("a b --fail-if value:.append.latency_us.max>0.5ms", 1, "FAIL"),
+        ("a b --fail-if max>+850us", 0, "+800 us"),
+        ("b a --fail-if max<-1ms", 0, "pass"),
+        ("a b --fail-if mb_per_s>10ms", 2, "append.mb_per_s is not a time"),
+        ("a --fail-if max>500us", 0, "the value is 100 us"),
+        ("b --fail-if max>500us", 1, "FAIL"),
+        ("a --fail-if .append.mb_per_s<1000", 1, "the value is 192"),
+        ("a --fail-if mb_per_s<-5%", 2, "needs two results"),
+    ] {
+        let printed = run_bench(&dir, &format!("compare {words}"), code);
+        assert!(printed.contains(expected), "{words}: {printed}");
+    }
+    let printed = run_bench(&dir, "compare b --fail-if max>500us --json", 1);
+    assert_matches_schema("compare", &serde_json::from_str(&printed).unwrap());
 }
 
 #[test]
