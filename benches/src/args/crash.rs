@@ -28,8 +28,9 @@ pub(crate) struct CrashArgs {
           value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub(crate) batches: u64,
 
-    /// Engine runtime: glommio, ring or epoll
-    #[arg(long, value_name = "NAME", default_value_t = Runtime::best_available())]
+    /// Engine runtime
+    #[arg(long, value_name = "NAME", default_value_t = Runtime::best_available(),
+          value_parser = super::runtime_parser())]
     runtime: Runtime,
 
     /// Number of shards [default: half of the CPUs]

@@ -20,7 +20,9 @@ mod work_dir;
 
 use std::path::PathBuf;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, Subcommand};
+use corelog::machine::Runtime;
 use corelog_cli::completions::Shell;
 
 pub(crate) use self::block_size::BlockSize;
@@ -112,6 +114,12 @@ pub(crate) enum Command {
 
 /// The name of the hidden subcommand that runs the writer process for the crash tests.
 pub(crate) const APPEND_UNTIL_KILLED_SUBCOMMAND: &str = "append-until-killed";
+
+/// Parses `--runtime`, and declares its values for the help and for shell completion.
+pub(crate) fn runtime_parser() -> impl TypedValueParser<Value = Runtime> {
+    let names = [Runtime::Glommio, Runtime::Ring, Runtime::Epoll].map(Runtime::name);
+    PossibleValuesParser::new(names).try_map(|name| name.parse::<Runtime>())
+}
 
 #[cfg(test)]
 mod tests {

@@ -46,8 +46,9 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     pub(crate) verify: bool,
 
-    /// Engine runtime: glommio, ring or epoll
-    #[arg(long, value_name = "NAME", default_value_t = Runtime::best_available())]
+    /// Engine runtime
+    #[arg(long, value_name = "NAME", default_value_t = Runtime::best_available(),
+          value_parser = super::runtime_parser())]
     pub(crate) runtime: Runtime,
 
     /// Number of shards, and of rings for the raw I/O baseline [default: half of the CPUs]

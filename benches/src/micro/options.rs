@@ -21,8 +21,9 @@ pub struct Options {
     #[arg(long)]
     pub system_alloc: bool,
 
-    /// Engine runtime: glommio, ring or epoll
-    #[arg(long, value_name = "NAME", default_value_t = Runtime::best_available())]
+    /// Engine runtime
+    #[arg(long, value_name = "NAME", default_value_t = Runtime::best_available(),
+          value_parser = crate::args::runtime_parser())]
     pub runtime: Runtime,
 
     /// Working directory: new, empty, or left by an earlier run [default: under target/]

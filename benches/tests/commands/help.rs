@@ -46,6 +46,17 @@ fn completions_and_manual_pages_cover_all_options() {
 }
 
 #[test]
+fn completions_offer_the_values_of_options() {
+    let dir = empty_test_dir("help-values");
+    for shell in ["bash", "zsh"] {
+        let script = run_bench(&dir, &format!("completions {shell}"), 0);
+        // Both `run` and `crash` have `--runtime`.
+        assert_eq!(script.matches("glommio ring epoll").count(), 2, "{shell}");
+    }
+    assert!(run_bench(&dir, "completions fish", 0).contains("epoll\\t"));
+}
+
+#[test]
 fn bash_completes_every_command() {
     command_line::assert_bash_completes_every_command(PROGRAM);
 }
