@@ -16,6 +16,7 @@ use corelog::Limits;
 use corelog::internal::raise_soft_limits;
 use corelog::machine::{Resources, Runtime};
 use corelog_cli::ignored_options::GivenOptions;
+use corelog_cli::progress::hide_while;
 use serde_json::json;
 
 use crate::args::{
@@ -115,12 +116,14 @@ fn run_engine_benchmark(
     let mut work_dir = acquire_work_dir(&args.work_dir)?;
     let machine = Machine::detect(work_dir.path()).with_background_load();
     let resize_notes = run::shrink_run_to_fit_disk(&mut settings, &work_dir, &interrupt)?;
-    let progress = Progress::new("round", settings.rounds, args.work_dir.quiet);
     let live = LiveCounters::default();
-    let progress =
-        progress.with_steps_per_item(settings.steps.len()).with_throughput_display(&live);
+    let progress = Progress::start("run", args.work_dir.quiet, &live);
     let started = SystemTime::now();
-    let mut on_step = |start: StepStart<'_>| progress.begin_step(start);
+    let mut on_step = |StepStart { round, expected_rounds, step, name }: StepStart<'_>| {
+        let steps = settings.steps.len() as u32;
+        let work = format!("round {} of {expected_rounds}: {name}", round + 1);
+        progress.show(round * steps + step as u32, expected_rounds * steps, "steps done", &work);
+    };
     let result = run::run(&CorelogOpener, &settings, &work_dir, &interrupt, &live, &mut on_step);
     drop(progress);
     let mut outcome = keep_files_on_mismatch(result, &mut work_dir)?;
@@ -178,20 +181,19 @@ fn run_benchmark_series<R: SeriesRow>(
     let mut points = Vec::new();
     let mut run_all = || -> Result<RunEndReason, Box<dyn Error>> {
         let live = LiveCounters::default();
-        let progress = Progress::new("run", grid.len() as u32, args.work_dir.quiet)
-            .with_throughput_display(&live);
+        let progress = Progress::start("run", args.work_dir.quiet, &live);
+        let count = grid.len() as u32;
         for (number, settings) in (0..).zip(&mut grid) {
-            progress.begin_item(number);
+            progress.show(number, count, "runs done", "");
             work_dir.remove_benchmark_data()?;
             let resize_notes = run::shrink_run_to_fit_disk(settings, &work_dir, &interrupt)?;
             let started = SystemTime::now();
             let result =
                 run::run(&CorelogOpener, settings, &work_dir, &interrupt, &live, &mut |_| ());
-            let mut outcome =
-                progress.hide_while(|| keep_files_on_mismatch(result, &mut work_dir))?;
+            let mut outcome = hide_while(|| keep_files_on_mismatch(result, &mut work_dir))?;
             outcome.notes.extend(resize_notes);
             if quiet {
-                progress.hide_while(|| report_rounds_without_appends(&outcome));
+                hide_while(|| report_rounds_without_appends(&outcome));
             }
             let row = R::new(settings, &outcome);
             let line = row.line(detail);
@@ -203,7 +205,7 @@ fn run_benchmark_series<R: SeriesRow>(
             if outcome.end_reason == RunEndReason::Interrupted {
                 return Ok(outcome.end_reason);
             }
-            progress.hide_while(|| print_line(&line))?;
+            hide_while(|| print_line(&line))?;
         }
         Ok(RunEndReason::Complete)
     };
@@ -283,8 +285,8 @@ fn run_crash_test(args: &CrashArgs) -> Result<ExitCode, Box<dyn Error>> {
     let _slow_stop_guard = print_notice_on_slow_shutdown(&interrupt);
     let mut work_dir = acquire_work_dir(&args.work_dir)?;
     let quiet = outputs.is_quiet();
-    let progress = Progress::new("process", args.lives, args.work_dir.quiet);
-    let mut on_process = |number: u32| progress.begin_item(number);
+    let progress = Progress::start("crash", args.work_dir.quiet, &LiveCounters::default());
+    let mut on_process = |number| progress.show(number, args.lives, "processes killed", "");
     let result = crash::run_kill_and_verify_cycles(
         &settings,
         args.lives,
@@ -324,11 +326,11 @@ fn verify_data_of_earlier_run(args: &VerifyArgs) -> Result<ExitCode, Box<dyn Err
     }
     let quiet = outputs.is_quiet();
     let live = LiveCounters::default();
-    let progress =
-        Progress::new("round", kept.len() as u32, args.quiet).with_throughput_display(&live);
+    let progress = Progress::start("verify", args.quiet, &live);
+    let count = kept.len() as u32;
     let mut checked = VerifyResults::default();
     for (number, round) in (0..).zip(kept) {
-        progress.begin_item(number);
+        progress.show(number, count, "rounds verified", "");
         let stats = round.verify_kept_files(&work_dir, &interrupt, &live)?;
         if interrupt.is_raised() {
             checked.end_reason = RunEndReason::Interrupted;
@@ -336,7 +338,7 @@ fn verify_data_of_earlier_run(args: &VerifyArgs) -> Result<ExitCode, Box<dyn Err
         }
         let round_result = checked.add(round.round, &stats);
         if !quiet {
-            progress.hide_while(|| print_wrapped(|out| round_result.print(out)))?;
+            hide_while(|| print_wrapped(|out| round_result.print(out)))?;
         }
     }
     drop(progress);
@@ -359,10 +361,9 @@ fn measure_baseline(
     let live = LiveCounters::default();
     let raw_io = RawIo::new(work_dir.raw_io_dir()?, interrupt).with_live_counters(&live);
     let quiet = outputs.is_quiet();
-    let progress =
-        Progress::new("round", args.rounds, args.work_dir.quiet).with_throughput_display(&live);
-    let measured =
-        sweep::measure(&raw_io, args, machine, &mut |number| progress.begin_item(number));
+    let progress = Progress::start("ceiling", args.work_dir.quiet, &live);
+    let mut on_round = |number| progress.show(number, args.rounds, "rounds done", "");
+    let measured = sweep::measure(&raw_io, args, machine, &mut on_round);
     drop(progress);
     let sweep = measured?;
     match sweep.is_empty() {

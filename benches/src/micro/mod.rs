@@ -45,6 +45,7 @@ use serde_json::json;
 
 use crate::content::{BatchId, Content, Outbox};
 use crate::interrupt::Interrupt;
+use crate::live_throughput::LiveCounters;
 use crate::machine::Machine;
 use crate::output_file;
 use crate::progress::Progress;
@@ -165,8 +166,8 @@ impl Run<'_> {
     /// Iterates over the round numbers, and reports each round on stderr as it begins.
     pub fn rounds(&self) -> impl Iterator<Item = u32> + use<> {
         let rounds = self.options.rounds();
-        let progress = Progress::new("round", rounds, false);
-        (0..rounds).inspect(move |round| progress.begin_item(*round))
+        let progress = Progress::start("bench", false, &LiveCounters::default());
+        (0..rounds).inspect(move |round| progress.show(*round, rounds, "rounds done", ""))
     }
 
     /// Returns `quick` in a `--quick` run, and `usual` otherwise.

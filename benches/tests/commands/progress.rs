@@ -1,42 +1,41 @@
 //! Tests that progress appears on a terminal's standard error, also if standard output has JSON.
 
 use std::fs::File;
-use std::io::Read;
+use std::path::Path;
+use std::process::Child;
 
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use corelog_testkit::terminal::Terminal;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::{bench_command, empty_test_dir, read_json};
 
-/// Runs the binary with `--json -` and standard error on a pseudo-terminal. Checks that standard
-/// output is only JSON, and returns what the terminal received.
-fn terminal_output(args: &str) -> String {
-    let dir = empty_test_dir("progress");
-    let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
-    grantpt(&master).and_then(|()| unlockpt(&master)).unwrap();
-    let name = ptsname(&master, Vec::new()).unwrap().into_string().unwrap();
-    let mut child = bench_command(&dir)
-        .args(args.split_whitespace().chain(["--json", "-"]))
+/// Starts a slow run with standard error on `terminal`, and its JSON on standard output in `out`.
+fn start_run(dir: &Path, terminal: &Terminal, flags: &str) -> Child {
+    let slow = "--rate 100msg --shards 1 --batch-messages 1 --durable-samples 0 --json -";
+    bench_command(dir)
+        .args(format!("run {flags} {slow}").split(' '))
         .env("TERM", "xterm")
         .stdout(File::create(dir.join("out")).unwrap())
-        .stderr(File::options().read(true).write(true).open(name).unwrap())
+        .stderr(terminal.device())
         .spawn()
-        .unwrap();
-    let mut shown = Vec::new();
-    // Once the other end of the terminal is closed, a read fails with EIO.
-    if let Err(error) = File::from(master).read_to_end(&mut shown) {
-        assert_eq!(error.raw_os_error(), Some(libc::EIO));
-    }
-    assert!(child.wait().unwrap().success());
-    assert!(!read_json(&dir.join("out")).is_null());
-    String::from_utf8(shown).unwrap()
+        .unwrap()
 }
 
 #[test]
 fn json_on_standard_output_leaves_progress_on_a_terminal_unless_the_run_is_quiet() {
-    let small = "--total 20K --rounds 1 --shards 1 --batch-messages 1 --durable-samples 0";
-    for (preset, progress) in [("standard", "round 1 of 1: append"), ("scale", "run 1 of 1")] {
-        let shown = terminal_output(&format!("run {preset} {small}"));
-        assert!(shown.contains(progress), "{shown:?}");
+    let dir = empty_test_dir("progress");
+    for (preset, words) in [
+        ("standard", ["steps done", "round 1 of 1: append"]),
+        ("scale", ["0 of 1 runs done", "MB/s"]),
+    ] {
+        let terminal = Terminal::open();
+        let mut run = start_run(&dir, &terminal, &format!("{preset} --rounds 1 --total 10M"));
+        terminal.await_text(|shown| words.iter().all(|word| shown.contains(word)));
+        kill_process(Pid::from_child(&run), Signal::INT).unwrap();
+        assert_eq!(run.wait().unwrap().code(), Some(130));
+        assert!(!read_json(&dir.join("out")).is_null());
     }
-    assert_eq!(terminal_output(&format!("run {small} --quiet")), "");
+    let terminal = Terminal::open();
+    assert!(start_run(&dir, &terminal, "--duration 1s --quiet").wait().unwrap().success());
+    assert_eq!(terminal.finish(), "");
 }
