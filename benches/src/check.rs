@@ -6,7 +6,6 @@
 //! identifies the batch and its producer. Each producer's batches must arrive in order, and exactly
 //! once. All bytes are checked: the header, the frames and both checksums.
 
-use std::fmt;
 use std::path::PathBuf;
 
 use corelog_format::layout::frame_header;
@@ -15,7 +14,8 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN};
 use crate::content::{BatchId, Content};
 
 /// A difference between the data read back and the data sent.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("partition {partition}, offset {offset}{}: {kind}", .location.as_ref().map_or(String::new(), BatchLocation::describe))]
 pub(crate) struct Mismatch {
     pub(crate) partition: u32,
     /// The offset of the next expected message.
@@ -33,72 +33,46 @@ pub(crate) struct BatchLocation {
     pub(crate) position: u64,
 }
 
-/// The way in which the data differs.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum MismatchKind {
-    /// The batch header is invalid, or is not the one expected for this batch.
-    WrongHeader { expected: String, found: String },
-    /// The id in the first frame is not that of any batch sent to this partition in this round.
-    UnknownBatch { message_id: u128 },
-    /// A producer's batch was duplicated, reordered or skipped.
-    OutOfOrder { producer: u16, expected_sequence: u32, found_sequence: u32 },
-    /// A byte of a frame differs. `position` counts from the start of the batch's first frame.
-    WrongFrameByte { position: usize, expected: u8, found: u8 },
-    /// The log has fewer messages than were appended.
-    MissingMessages { appended_messages: u64 },
-    /// The log ends before one of a producer's acknowledged batches.
-    LostBatch { producer: u16, acked_batches: u32, found_batches: u32 },
-    /// The batch fails its checksum or another self-contained validity check.
-    InvalidBatch { error: String },
-    /// The reply ends in the middle of a batch.
-    TruncatedReply,
-    /// The reply's next offset does not match the messages that it contains.
-    WrongNextOffset { reported: u64 },
+impl BatchLocation {
+    fn describe(&self) -> String {
+        format!(" (batch at byte {} of {})", self.position, self.path.display())
+    }
 }
 
-impl fmt::Display for Mismatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Mismatch { partition, offset, kind, location } = self;
-        write!(f, "partition {partition}, offset {offset}")?;
-        if let Some(BatchLocation { path, position }) = location {
-            write!(f, " (batch at byte {position} of {})", path.display())?;
-        }
-        write!(f, ": ")?;
-        match kind {
-            MismatchKind::WrongHeader { expected, found } => {
-                write!(f, "batch header: expected {expected}, found {found}")
-            }
-            MismatchKind::UnknownBatch { message_id: found } => {
-                write!(f, "message id {found:#034x} was not sent in this run to this partition")
-            }
-            MismatchKind::OutOfOrder {
-                producer,
-                expected_sequence: expected,
-                found_sequence: found,
-            } => {
-                write!(f, "expected batch {expected} of producer {producer}, found batch {found}")
-            }
-            MismatchKind::WrongFrameByte { position, expected, found } => write!(
-                f,
-                "byte {position} of the batch's frames: expected {expected:#04x}, found \
-                 {found:#04x}"
-            ),
-            MismatchKind::MissingMessages { appended_messages: appended } => {
-                write!(f, "the log ends early: {appended} messages were appended")
-            }
-            MismatchKind::LostBatch { producer, acked_batches: acked, found_batches: found } => {
-                write!(
-                    f,
-                    "producer {producer} had {acked} batches acknowledged, but {found} were found"
-                )
-            }
-            MismatchKind::InvalidBatch { error } => write!(f, "invalid batch: {error}"),
-            MismatchKind::TruncatedReply => write!(f, "the response ends inside a batch"),
-            MismatchKind::WrongNextOffset { reported } => {
-                write!(f, "the response ends here but reports {reported} as the next offset")
-            }
-        }
-    }
+/// The way in which the data differs.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum MismatchKind {
+    /// The batch header is invalid, or is not the one expected for this batch.
+    #[error("batch header: expected {expected}, found {found}")]
+    WrongHeader { expected: String, found: String },
+    /// The id in the first frame is not that of any batch sent to this partition in this round.
+    #[error("message id {message_id:#034x} was not sent in this run to this partition")]
+    UnknownBatch { message_id: u128 },
+    /// A producer's batch was duplicated, reordered or skipped.
+    #[error(
+        "expected batch {expected_sequence} of producer {producer}, found batch {found_sequence}"
+    )]
+    OutOfOrder { producer: u16, expected_sequence: u32, found_sequence: u32 },
+    /// A byte of a frame differs. `position` counts from the start of the batch's first frame.
+    #[error("byte {position} of the batch's frames: expected {expected:#04x}, found {found:#04x}")]
+    WrongFrameByte { position: usize, expected: u8, found: u8 },
+    /// The log has fewer messages than were appended.
+    #[error("the log ends early: {appended_messages} messages were appended")]
+    MissingMessages { appended_messages: u64 },
+    /// The log ends before one of a producer's acknowledged batches.
+    #[error(
+        "producer {producer} had {acked_batches} batches acknowledged, but {found_batches} were found"
+    )]
+    LostBatch { producer: u16, acked_batches: u32, found_batches: u32 },
+    /// The batch fails its checksum or another self-contained validity check.
+    #[error("invalid batch: {error}")]
+    InvalidBatch { error: String },
+    /// The reply ends in the middle of a batch.
+    #[error("the response ends inside a batch")]
+    TruncatedReply,
+    /// The reply's next offset does not match the messages that it contains.
+    #[error("the response ends here but reports {reported} as the next offset")]
+    WrongNextOffset { reported: u64 },
 }
 
 /// Verifies the data of one partition, in order.

@@ -18,7 +18,7 @@ use crate::work_dir::WorkDirError;
 pub(crate) enum RunError {
     /// The messages cannot be made into batches.
     #[error("building batches: {0}")]
-    BatchBuild(BuildError),
+    BatchBuild(#[from] BuildError),
     /// At the requested rate, the interval between appends is longer than the whole phase.
     #[error(
         "at this --rate, appends are {} s apart, which is longer than --duration; raise one of \
@@ -28,10 +28,10 @@ pub(crate) enum RunError {
     RateTooLow { interval_s: f64 },
     /// The working directory could not be used.
     #[error("{0}")]
-    WorkDir(WorkDirError),
+    WorkDir(#[from] WorkDirError),
     /// The raw I/O baseline failed or was interrupted.
     #[error("raw I/O baseline: {0}{advice}", advice = resource_limit_advice(.0))]
-    Baseline(RawIoError),
+    Baseline(#[from] RawIoError),
     /// An engine operation was rejected or failed.
     // thiserror returns a field named `source` from `Error::source`, unless it is spelled
     // `r#source`. The message already includes the cause, so it must not be reported twice.
@@ -39,7 +39,7 @@ pub(crate) enum RunError {
     Engine { operation: String, r#source: EngineError },
     /// The data read back differs from the data sent.
     #[error("data mismatch: {0}")]
-    Mismatch(Mismatch),
+    Mismatch(#[from] Mismatch),
     /// The user stopped the run.
     #[error("stopped")]
     Interrupted,
@@ -84,30 +84,6 @@ fn resource_limit_advice(error: &(dyn Error + 'static)) -> &'static str {
         Some(Errno::MFILE) => "; raise the open file limit (`ulimit -n`) or lower --partitions",
         Some(Errno::NOSPC) => "; free some disk space, make the run smaller or use another --dir",
         _ => "",
-    }
-}
-
-impl From<BuildError> for RunError {
-    fn from(error: BuildError) -> RunError {
-        RunError::BatchBuild(error)
-    }
-}
-
-impl From<WorkDirError> for RunError {
-    fn from(error: WorkDirError) -> RunError {
-        RunError::WorkDir(error)
-    }
-}
-
-impl From<RawIoError> for RunError {
-    fn from(error: RawIoError) -> RunError {
-        RunError::Baseline(error)
-    }
-}
-
-impl From<Mismatch> for RunError {
-    fn from(mismatch: Mismatch) -> RunError {
-        RunError::Mismatch(mismatch)
     }
 }
 

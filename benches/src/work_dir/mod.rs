@@ -8,7 +8,6 @@ mod abandoned_dirs;
 mod parallel_removal;
 
 use std::ffi::OsStr;
-use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -45,29 +44,23 @@ impl WorkDir {
     /// one.
     pub fn take(dir: Option<&Path>, keep: bool) -> Result<WorkDir, WorkDirError> {
         let Some(dir) = dir else { return WorkDir::create_in(Path::new("."), keep) };
-        let path = std::path::absolute(dir)
-            .map_err(|source| WorkDirError::new(dir, WorkDirFailure::Create(source)))?;
+        let path = std::path::absolute(dir).map_err(cannot("create", dir))?;
         let mut leftovers = abandoned_dirs::remove_abandoned_dirs(dir);
         let created_directory = match fs::read_dir(&path) {
             Ok(mut entries) => {
                 let is_empty =
                     entries.all(|entry| entry.is_ok_and(|entry| is_created_by_file_system(&entry)));
                 if !is_empty && read_retention_from_marker_file(&path).is_none() {
-                    return Err(WorkDirError::new(
-                        &path,
-                        WorkDirFailure::NonEmptyWithoutMarkerFile {
-                            earlier_run_notices: leftovers,
-                        },
-                    ));
+                    let notices = leftovers.iter().map(|notice| format!(" ({notice})"));
+                    return Err(WorkDirError::NonEmptyWithoutMarkerFile(path, notices.collect()));
                 }
                 false
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                fs::create_dir_all(&path)
-                    .map_err(|source| WorkDirError::new(&path, WorkDirFailure::Create(source)))?;
+                fs::create_dir_all(&path).map_err(cannot("create", &path))?;
                 true
             }
-            Err(source) => return Err(WorkDirError::new(&path, WorkDirFailure::Read(source))),
+            Err(source) => return Err(cannot("read", &path)(source)),
         };
         if read_retention_from_marker_file(&path).is_some() {
             leftovers.push(format!("removed the files of an earlier run from {}", dir.display()));
@@ -80,18 +73,15 @@ impl WorkDir {
     pub(crate) fn create_in(parent: &Path, keep: bool) -> Result<WorkDir, WorkDirError> {
         let leftovers = abandoned_dirs::remove_abandoned_dirs(parent);
         let dir = parent.join(abandoned_dirs::unique_dir_name());
-        let path = std::path::absolute(&dir)
-            .map_err(|source| WorkDirError::new(&dir, WorkDirFailure::Create(source)))?;
-        fs::create_dir(&path)
-            .map_err(|source| WorkDirError::new(&path, WorkDirFailure::Create(source)))?;
+        let path = std::path::absolute(&dir).map_err(cannot("create", &dir))?;
+        fs::create_dir(&path).map_err(cannot("create", &path))?;
         lock_and_write_marker_file(path, true, keep)?.prepare_for_run(leftovers)
     }
 
     fn prepare_for_run(mut self, leftovers: Vec<String>) -> Result<WorkDir, WorkDirError> {
         self.earlier_run_notices = leftovers;
         self.remove_benchmark_data()?;
-        self.write_keep_flag_to_marker_file()
-            .map_err(|source| WorkDirError::new(&self.path, WorkDirFailure::Create(source)))?;
+        self.write_keep_flag_to_marker_file().map_err(cannot("create", &self.path))?;
         Ok(self)
     }
 
@@ -112,25 +102,26 @@ impl WorkDir {
 
     /// Removes the data of all rounds and baselines.
     pub(crate) fn remove_benchmark_data(&self) -> Result<(), WorkDirError> {
-        remove_run_dirs(&self.path)
-            .map_err(|source| WorkDirError::new(&self.path, WorkDirFailure::CleanUp(source)))
+        remove_run_dirs(&self.path).map_err(cannot("clean up", &self.path))
     }
 
     /// Locks a directory that an earlier run kept, without changing its contents.
     pub fn revisit(dir: &Path) -> Result<WorkDir, WorkDirError> {
-        let path = std::path::absolute(dir)
-            .map_err(|source| WorkDirError::new(dir, WorkDirFailure::Read(source)))?;
+        let path = std::path::absolute(dir).map_err(cannot("read", dir))?;
         if read_retention_from_marker_file(&path).is_none() {
-            return Err(WorkDirError::new(&path, WorkDirFailure::MarkerMissing));
+            return Err(WorkDirError::MarkerMissing(path));
         }
         lock_and_write_marker_file(path, false, true)
     }
 
     /// Returns the directory for the records that describe the kept files. Creates it if needed.
     pub fn contents_dir(&self) -> Result<PathBuf, WorkDirError> {
-        let path = self.path.join("contents");
-        fs::create_dir_all(&path)
-            .map_err(|source| WorkDirError::new(&path, WorkDirFailure::Create(source)))?;
+        self.subdirectory("contents")
+    }
+
+    fn subdirectory(&self, name: &str) -> Result<PathBuf, WorkDirError> {
+        let path = self.path.join(name);
+        fs::create_dir_all(&path).map_err(cannot("create", &path))?;
         Ok(path)
     }
 
@@ -154,10 +145,7 @@ impl WorkDir {
 
     /// Returns the directory for the files of the raw I/O baseline. Creates it if needed.
     pub fn raw_io_dir(&self) -> Result<PathBuf, WorkDirError> {
-        let path = self.path.join("ceiling");
-        fs::create_dir_all(&path)
-            .map_err(|source| WorkDirError::new(&path, WorkDirFailure::Create(source)))?;
-        Ok(path)
+        self.subdirectory("ceiling")
     }
 
     /// Returns the path of a round's data directory, which the engine creates.
@@ -171,15 +159,14 @@ impl WorkDir {
             return Ok(());
         }
         let path = self.round_dir(round);
-        remove_tree(&path)
-            .map_err(|source| WorkDirError::new(&path, WorkDirFailure::CleanUp(source)))
+        remove_tree(&path).map_err(cannot("clean up", &path))
     }
 
     /// Syncs the file system, so that the next phase starts on an idle device. The previous phase's
     /// pending write-back, journalling and discards then do not count towards any measurement.
     pub fn settle(&self) -> Result<(), WorkDirError> {
         rustix::fs::syncfs(&self.locked_marker_file)
-            .map_err(|error| WorkDirError::new(&self.path, WorkDirFailure::Flush(error.into())))
+            .map_err(cannot("flush the file system of", &self.path))
     }
 
     /// Fails if the file system has less than `bytes` available. `flag_to_lower` is the flag, if
@@ -195,20 +182,20 @@ impl WorkDir {
         if available < bytes
             && fstatvfs(&self.locked_marker_file).is_ok_and(|stat| stat.f_blocks > 0)
         {
-            let reason = WorkDirFailure::NoSpace {
-                needed_bytes: bytes,
-                available_bytes: available,
-                cli_option_to_reduce: flag_to_lower,
-            };
-            return Err(WorkDirError::new(&self.path, reason));
+            return Err(WorkDirError::NoSpace(format!(
+                "at least {} needed in {} but only {} available; {}use another --dir",
+                HumanBytes(bytes),
+                self.path.display(),
+                HumanBytes(available),
+                flag_to_lower.map_or(String::new(), |flag| format!("lower {flag} or "))
+            )));
         }
         Ok(())
     }
 
     /// Returns the number of bytes that are available on the file system.
     pub fn available(&self) -> Result<u64, WorkDirError> {
-        let stat = fstatvfs(&self.locked_marker_file)
-            .map_err(|error| WorkDirError::new(&self.path, WorkDirFailure::Read(error.into())))?;
+        let stat = fstatvfs(&self.locked_marker_file).map_err(cannot("read", &self.path))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
@@ -255,7 +242,7 @@ fn lock_and_write_marker_file(
     created_directory: bool,
     keep: bool,
 ) -> Result<WorkDir, WorkDirError> {
-    let failed = |source| WorkDirError::new(&path, WorkDirFailure::Create(source));
+    let failed = |source: io::Error| cannot("create", &path)(source);
     let mut marker = File::options()
         .read(true)
         .append(true)
@@ -264,10 +251,9 @@ fn lock_and_write_marker_file(
         .map_err(failed)?;
     match flock(&marker, FlockOperation::NonBlockingLockExclusive) {
         Err(rustix::io::Errno::WOULDBLOCK) => {
-            return Err(WorkDirError::new(&path, WorkDirFailure::InUse));
+            return Err(WorkDirError::InUse(path));
         }
-        locked => locked
-            .map_err(|error| WorkDirError::new(&path, WorkDirFailure::Create(error.into())))?,
+        locked => locked.map_err(cannot("create", &path))?,
     }
     if marker.metadata().map_err(failed)?.len() == 0 {
         marker.write_all(MARKER_TEXT.as_bytes()).map_err(failed)?;
@@ -324,86 +310,34 @@ fn read_retention_from_marker_file(dir: &Path) -> Option<WorkDirRetention> {
 }
 
 /// The working directory cannot be used.
-#[derive(Debug)]
-pub struct WorkDirError {
-    path: PathBuf,
-    reason: WorkDirFailure,
+#[derive(Debug, thiserror::Error)]
+pub enum WorkDirError {
+    /// It has other contents. The text lists notices about earlier runs.
+    #[error(
+        "{0} is not empty and not a corelog-bench directory (no {MARKER_FILE_NAME} file); use an \
+         empty or new directory{1}"
+    )]
+    NonEmptyWithoutMarkerFile(PathBuf, String),
+    /// No earlier run kept it.
+    #[error(
+        "{0} is not a corelog-bench directory (no {MARKER_FILE_NAME} file); pass the --dir of a \
+         run with --keep"
+    )]
+    MarkerMissing(PathBuf),
+    /// Another run has locked it.
+    #[error("{0} is in use by another corelog-bench; wait for it to finish or use another --dir")]
+    InUse(PathBuf),
+    /// An action, such as "create", failed.
+    #[error("cannot {0} {1}: {2}")]
+    Io(&'static str, PathBuf, #[source] io::Error),
+    /// Its file system is too full. The text gives the sizes and advice.
+    #[error("{0}")]
+    NoSpace(String),
 }
 
-#[derive(Debug)]
-enum WorkDirFailure {
-    NonEmptyWithoutMarkerFile { earlier_run_notices: Vec<String> },
-    MarkerMissing,
-    InUse,
-    Create(io::Error),
-    Read(io::Error),
-    CleanUp(io::Error),
-    Flush(io::Error),
-    NoSpace { needed_bytes: u64, available_bytes: u64, cli_option_to_reduce: Option<&'static str> },
-}
-
-impl WorkDirError {
-    fn new(path: &Path, reason: WorkDirFailure) -> WorkDirError {
-        WorkDirError { path: path.to_owned(), reason }
-    }
-}
-
-impl fmt::Display for WorkDirError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let path = self.path.display();
-        match &self.reason {
-            WorkDirFailure::NonEmptyWithoutMarkerFile { earlier_run_notices: leftovers } => {
-                write!(
-                    f,
-                    "{path} is not empty and not a corelog-bench directory (no {MARKER_FILE_NAME} file); use \
-                     an empty or new directory"
-                )?;
-                leftovers.iter().try_for_each(|notice| write!(f, " ({notice})"))
-            }
-            WorkDirFailure::MarkerMissing => write!(
-                f,
-                "{path} is not a corelog-bench directory (no {MARKER_FILE_NAME} file); pass the --dir of a \
-                 run with --keep"
-            ),
-            WorkDirFailure::InUse => write!(
-                f,
-                "{path} is in use by another corelog-bench; wait for it to finish or use another \
-                 --dir"
-            ),
-            WorkDirFailure::Create(source) => write!(f, "cannot create {path}: {source}"),
-            WorkDirFailure::Read(source) => write!(f, "cannot read {path}: {source}"),
-            WorkDirFailure::CleanUp(source) => write!(f, "cannot clean up {path}: {source}"),
-            WorkDirFailure::Flush(source) => {
-                write!(f, "cannot flush the file system of {path}: {source}")
-            }
-            WorkDirFailure::NoSpace {
-                needed_bytes: needed,
-                available_bytes: available,
-                cli_option_to_reduce: flag_to_lower,
-            } => write!(
-                f,
-                "at least {} needed in {path} but only {} available; {}use another --dir",
-                HumanBytes(*needed),
-                HumanBytes(*available),
-                flag_to_lower.map_or(String::new(), |flag| format!("lower {flag} or "))
-            ),
-        }
-    }
-}
-
-impl std::error::Error for WorkDirError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match &self.reason {
-            WorkDirFailure::Create(source)
-            | WorkDirFailure::Read(source)
-            | WorkDirFailure::CleanUp(source)
-            | WorkDirFailure::Flush(source) => Some(source),
-            WorkDirFailure::NonEmptyWithoutMarkerFile { .. }
-            | WorkDirFailure::MarkerMissing
-            | WorkDirFailure::InUse
-            | WorkDirFailure::NoSpace { .. } => None,
-        }
-    }
+/// Returns a function that describes the failure of `action` on `path`.
+fn cannot<E: Into<io::Error>>(action: &'static str, path: &Path) -> impl Fn(E) -> WorkDirError {
+    move |source| WorkDirError::Io(action, path.to_owned(), source.into())
 }
 
 #[cfg(test)]
@@ -473,8 +407,8 @@ pub(crate) mod tests {
         // A file with the marker's name but different contents is not a valid marker.
         fs::write(path.join(MARKER_FILE_NAME), "mine").unwrap();
         assert!(matches!(
-            WorkDir::take(Some(&path), false).unwrap_err().reason,
-            WorkDirFailure::NonEmptyWithoutMarkerFile { .. }
+            WorkDir::take(Some(&path), false).unwrap_err(),
+            WorkDirError::NonEmptyWithoutMarkerFile(..)
         ));
         assert_eq!(fs::read_to_string(path.join(MARKER_FILE_NAME)).unwrap(), "mine");
     }
@@ -484,8 +418,8 @@ pub(crate) mod tests {
         let path = empty_dir("place-file").join("file");
         fs::write(&path, "x").unwrap();
         assert!(matches!(
-            WorkDir::take(Some(&path), false).unwrap_err().reason,
-            WorkDirFailure::Read(_)
+            WorkDir::take(Some(&path), false).unwrap_err(),
+            WorkDirError::Io("read", ..)
         ));
     }
 
@@ -528,10 +462,7 @@ pub(crate) mod tests {
     fn a_directory_in_use_by_another_run_is_refused() {
         let path = empty_dir("place-locked");
         let work_dir = WorkDir::take(Some(&path), false).unwrap();
-        assert!(matches!(
-            WorkDir::take(Some(&path), false).unwrap_err().reason,
-            WorkDirFailure::InUse
-        ));
+        assert!(matches!(WorkDir::take(Some(&path), false).unwrap_err(), WorkDirError::InUse(_)));
         drop(work_dir);
         WorkDir::take(Some(&path), false).unwrap();
     }
