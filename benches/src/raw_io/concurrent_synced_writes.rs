@@ -225,13 +225,10 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::interrupt::Interrupt;
-    use crate::work_dir::tests::test_dir;
 
     #[test]
     fn concurrent_writers_write_only_their_own_blocks_with_any_layout_and_sync_method() {
-        let dir = test_dir("synced-many");
-        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let (raw_io, _dir) = RawIo::for_test("synced-many");
         for block in [4096, 3 * 4096] {
             for layout in [Layout::Files, Layout::Regions] {
                 for method in [Method::Dsync, Method::LinkedFdatasync] {

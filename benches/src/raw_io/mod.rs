@@ -106,6 +106,13 @@ impl RawIo {
         RawIo { dir, interrupt, live_counters: LiveCounters::default() }
     }
 
+    /// Returns a baseline in a new directory, and that directory, which must outlive it.
+    #[cfg(test)]
+    fn for_test(name: &str) -> (RawIo, crate::work_dir::WorkDir) {
+        let dir = crate::work_dir::tests::test_dir(name);
+        (RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default()), dir)
+    }
+
     /// Makes the sequential measurements count each transferred block in `live`.
     pub(crate) fn with_live_counters(self, live: &LiveCounters) -> RawIo {
         RawIo { live_counters: live.clone(), ..self }

@@ -85,8 +85,7 @@ mod tests {
 
     #[test]
     fn each_file_receives_the_expected_number_of_writes() {
-        let dir = test_dir("scattered");
-        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let (raw_io, _dir) = RawIo::for_test("scattered");
         let paths = ["a", "b", "c"].map(|name| raw_io.dir.join(name));
         write_round_robin(
             &raw_io,

@@ -345,8 +345,7 @@ mod tests {
 
     #[test]
     fn written_blocks_are_read_back_for_every_block_size_and_depth() {
-        let dir = test_dir("sequential");
-        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let (raw_io, dir) = RawIo::for_test("sequential");
         for (bytes, block, depth, rings, moved) in [
             (1, 4 * KIB, 1, 1, 4096),
             (100_000, 4 * KIB, 7, 1, 102_400),
@@ -376,8 +375,7 @@ mod tests {
 
     #[test]
     fn writes_can_copy_source_blocks_and_grow_the_file_in_steps() {
-        let dir = test_dir("sequential-chores");
-        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let (raw_io, _dir) = RawIo::for_test("sequential-chores");
         let shape = Shape { block: 4 * KIB, depth: 2, rings: 1 };
         let chores = Chores { memory: 20 * KIB, sources: 3, allocation_step: Some(32 << 10) };
         assert_eq!(raw_io.write_with(80 << 10, shape, chores).unwrap().bytes, 80 << 10);
@@ -390,8 +388,7 @@ mod tests {
 
     #[test]
     fn periodic_syncs_are_divided_among_rings_and_capped_at_one_per_write() {
-        let dir = test_dir("sequential-syncing");
-        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let (raw_io, _dir) = RawIo::for_test("sequential-syncing");
         let shape = Shape { block: 4 * KIB, depth: 2, rings: 2 };
         for (syncs, in_flight_max, expected) in [(1, 1, 1), (5, 1, 5), (u64::MAX, 9, 10)] {
             let sync_plan = SyncPlan { sync_count: syncs, in_flight_max };
@@ -405,8 +402,7 @@ mod tests {
 
     #[test]
     fn concurrent_writes_and_reads_both_transfer_all_bytes() {
-        let dir = test_dir("sequential-mixed");
-        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let (raw_io, dir) = RawIo::for_test("sequential-mixed");
         let shape = Shape { block: 8 * KIB, depth: 3, rings: 2 };
         let (wrote, read) = raw_io.mixed_once(200_000, shape).unwrap();
         assert_eq!((wrote.bytes, read.bytes), (212_992, 212_992));
@@ -418,8 +414,7 @@ mod tests {
 
     #[test]
     fn a_corrupted_block_fails_the_read() {
-        let dir = test_dir("sequential-damaged");
-        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let (raw_io, _dir) = RawIo::for_test("sequential-damaged");
         let shape = Shape { block: 4 * KIB, depth: 2, rings: 1 };
         raw_io.write_once(32 * 1024, shape).unwrap();
         let path = raw_io.sequential_file_path(0);
@@ -432,8 +427,7 @@ mod tests {
 
     #[test]
     fn a_short_file_fails_the_read_with_its_position() {
-        let dir = test_dir("sequential-short");
-        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let (raw_io, _dir) = RawIo::for_test("sequential-short");
         let shape = Shape { block: 8 * KIB, depth: 1, rings: 1 };
         raw_io.write_once(64 * 1024, shape).unwrap();
         let file = fs::OpenOptions::new().write(true).open(raw_io.sequential_file_path(0)).unwrap();

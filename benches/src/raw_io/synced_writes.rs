@@ -231,13 +231,10 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::interrupt::Interrupt;
-    use crate::work_dir::tests::test_dir;
 
     #[test]
     fn each_safe_way_to_sync_yields_the_requested_number_of_samples() {
-        let dir = test_dir("synced");
-        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let (raw_io, _dir) = RawIo::for_test("synced");
         for samples in [1, 30] {
             let synced = raw_io.synced_once(samples, Duration::from_secs(60)).unwrap();
             let counts = Vec::from_iter(synced.measured().map(|(_, latency)| latency.count()));
@@ -253,8 +250,7 @@ mod tests {
 
     #[test]
     fn a_group_commit_writes_the_appends_of_all_producers_at_once() {
-        let dir = test_dir("synced-groups");
-        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let (raw_io, _dir) = RawIo::for_test("synced-groups");
         assert!(raw_io.group_commit(30, 400, Duration::ZERO).unwrap() > 0.0);
         let bytes = fs::read(raw_io.synced_writes_file_path()).unwrap();
         let has_position = |at: &usize| bytes[*at..][..8] == (*at as u64).to_le_bytes();
@@ -264,8 +260,7 @@ mod tests {
 
     #[test]
     fn an_exhausted_time_budget_still_yields_the_minimum_samples() {
-        let dir = test_dir("synced-budget");
-        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let (raw_io, _dir) = RawIo::for_test("synced-budget");
         let synced = raw_io.synced_once(1_000_000, Duration::ZERO).unwrap();
         assert_eq!(synced.best().1.count(), u64::from(SAMPLES_PER_TURN));
     }

@@ -225,8 +225,6 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::interrupt::Interrupt;
-    use crate::work_dir::tests::test_dir;
 
     const RAW_BASELINE_SHAPE: Shape = Shape { block: 4096, depth: 4, rings: 2 };
 
@@ -242,8 +240,7 @@ mod tests {
 
     #[test]
     fn a_ring_has_one_buffer_more_than_requests_in_flight() {
-        let dir = test_dir("matched-buffers");
-        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let (raw_io, _dir) = RawIo::for_test("matched-buffers");
         let paths = vec![raw_io.dir.join("only")];
         let job = WorkloadMatchedRingJob {
             raw_baseline: &raw_io,
@@ -259,8 +256,7 @@ mod tests {
 
     #[test]
     fn a_read_detects_a_flipped_bit_anywhere_in_a_block_of_any_file() {
-        let dir = test_dir("matched");
-        let raw_io = RawIo::new(dir.raw_io_dir().unwrap(), Interrupt::default());
+        let (raw_io, _dir) = RawIo::for_test("matched");
         let matched = WorkloadMatchedBaseline::new(96 * 4096, 5, RAW_BASELINE_SHAPE);
         matched.measure_write_mb_per_s(&raw_io).unwrap();
         matched.measure_read_mb_per_s(&raw_io).unwrap();
