@@ -110,7 +110,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub(crate) catch_up: Option<u32>,
 
-    /// Number of rounds; each runs every phase, and ratios are medians [default: 3 to 6, as many
+    /// Number of rounds; each runs every phase, and rates are medians [default: 3 to 6, as many
     /// as fit into a minute; 9 with --total or the fsync preset; 1 with --duration]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: Option<u32>,
