@@ -111,12 +111,12 @@ fn measure_poll_rate_from_this_thread(
             while calls.in_flight() < outstanding {
                 let call = engine.client().poll(partition(0, 0), nth_poll_request(begun));
                 begun += 1;
-                if let Some((records, _)) = calls.push(Instant::now(), call) {
+                if let Some(records) = calls.push(call) {
                     drop(records?);
                     polls += 1;
                 }
             }
-            if let Some((records, _)) = calls.wait_any(&run.interrupt).map_err(|_| "stopped")? {
+            if let Some(records) = calls.wait_any(&run.interrupt)? {
                 let records = records?;
                 check_message_count(&records)?;
                 polls += 1;

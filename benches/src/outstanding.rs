@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::interrupt::{Interrupt, Interrupted};
 
 /// How often a wait checks whether the user has requested a stop.
-const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 struct ThreadWaker(Thread);
 
@@ -20,9 +20,9 @@ impl Wake for ThreadWaker {
     }
 }
 
-/// A set of futures in flight, each with its start time.
+/// A set of futures in flight.
 pub struct Outstanding<F> {
-    start_times_and_futures: Vec<(Instant, Pin<Box<F>>)>,
+    futures: Vec<Pin<Box<F>>>,
     waker: Waker,
 }
 
@@ -30,74 +30,76 @@ impl<F: Future> Outstanding<F> {
     /// Creates an empty set. Only the calling thread may wait on it.
     pub fn on_this_thread() -> Outstanding<F> {
         let waker = Waker::from(Arc::new(ThreadWaker(thread::current())));
-        Outstanding { start_times_and_futures: Vec::new(), waker }
+        Outstanding { futures: Vec::new(), waker }
     }
 
     /// Returns the number of futures in flight.
     pub fn in_flight(&self) -> usize {
-        self.start_times_and_futures.len()
+        self.futures.len()
     }
 
-    /// Adds a future whose operation began at `since`, and polls it once, so that the engine can
-    /// work while this thread does something else. Returns the output and the latency if the future
-    /// is already complete.
-    pub fn push(&mut self, since: Instant, future: F) -> Option<(F::Output, Duration)> {
+    /// Adds a future and polls it once, so that the engine can work while this thread does something
+    /// else. Returns the output if the future is already complete.
+    pub fn push(&mut self, future: F) -> Option<F::Output> {
         let mut future = Box::pin(future);
         match future.as_mut().poll(&mut Context::from_waker(&self.waker)) {
-            Poll::Ready(output) => Some((output, since.elapsed())),
+            Poll::Ready(output) => Some(output),
             Poll::Pending => {
-                self.start_times_and_futures.push((since, future));
+                self.futures.push(future);
                 None
             }
         }
     }
 
-    /// Waits until a future completes, and returns its output and the time since its start. Returns
-    /// `None` if no future is in flight. The wait can be interrupted, so that an unresponsive
-    /// engine cannot hang the command.
-    pub fn wait_any(
-        &mut self,
-        interrupt: &Interrupt,
-    ) -> Result<Option<(F::Output, Duration)>, Interrupted> {
-        while !self.start_times_and_futures.is_empty() {
-            if let Some(ended) = self.take_first_ready() {
-                return Ok(Some(ended));
+    /// Waits until a future completes. Returns `None` if no future is in flight. The wait can be
+    /// interrupted, so that an unresponsive engine cannot hang the command.
+    pub fn wait_any(&mut self, interrupt: &Interrupt) -> Result<Option<F::Output>, Interrupted> {
+        loop {
+            match self.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL) {
+                None if !self.futures.is_empty() => interrupt.check()?,
+                output => return Ok(output),
             }
-            // A wake-up since the last poll leaves an unpark token, which makes this return at
-            // once.
-            thread::park_timeout(INTERRUPT_CHECK_INTERVAL);
-            interrupt.check()?;
         }
-        Ok(None)
     }
 
     /// Waits until a future completes. Returns `None` at `deadline`, or if no future is in flight.
-    pub fn wait_until(&mut self, deadline: Instant) -> Option<(F::Output, Duration)> {
+    pub fn wait_until(&mut self, deadline: Instant) -> Option<F::Output> {
         loop {
             if let Some(ended) = self.take_first_ready() {
                 return Some(ended);
             }
             let left = deadline.saturating_duration_since(Instant::now());
-            if self.start_times_and_futures.is_empty() || left.is_zero() {
+            if self.futures.is_empty() || left.is_zero() {
                 return None;
             }
+            // A wake-up since the last poll leaves an unpark token, which makes this return at once.
             thread::park_timeout(left);
         }
     }
 
-    fn take_first_ready(&mut self) -> Option<(F::Output, Duration)> {
+    fn take_first_ready(&mut self) -> Option<F::Output> {
         let mut context = Context::from_waker(&self.waker);
-        for at in 0..self.start_times_and_futures.len() {
-            let (since, future) = &mut self.start_times_and_futures[at];
-            if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
-                let took = since.elapsed();
+        for at in 0..self.futures.len() {
+            if let Poll::Ready(output) = self.futures[at].as_mut().poll(&mut context) {
                 // `remove` keeps the oldest futures first, and they are the most likely to complete
                 // next.
-                drop(self.start_times_and_futures.remove(at));
-                return Some((output, took));
+                drop(self.futures.remove(at));
+                return Some(output);
             }
         }
         None
+    }
+}
+
+/// Blocks until `future` completes. Fails if the user interrupts a long wait.
+pub(crate) fn block_on<F: Future>(
+    interrupt: &Interrupt,
+    future: F,
+) -> Result<F::Output, Interrupted> {
+    let mut outstanding = Outstanding::on_this_thread();
+    match outstanding.push(future) {
+        Some(output) => Ok(output),
+        None => Ok(outstanding.wait_any(interrupt)?.expect("one is in flight")),
     }
 }
 
@@ -142,12 +144,12 @@ mod tests {
             (0..100).map(|_| ManuallyCompletedFuture::default()).collect();
         let mut outstanding = Outstanding::on_this_thread();
         for future in &futures {
-            assert!(outstanding.push(Instant::now(), future.clone()).is_none());
+            assert!(outstanding.push(future.clone()).is_none());
         }
         futures[70].complete(70);
         let interrupt = Interrupt::default();
         let mut wait = || outstanding.wait_any(&interrupt).unwrap();
-        assert_eq!(wait().unwrap().0, 70);
+        assert_eq!(wait(), Some(70));
         let mut seen: Vec<u32> = thread::scope(|scope| {
             scope.spawn(|| {
                 for (number, future) in futures.iter().enumerate().rev() {
@@ -155,7 +157,7 @@ mod tests {
                     thread::yield_now();
                 }
             });
-            std::iter::from_fn(&mut wait).map(|(value, _)| value).collect()
+            std::iter::from_fn(&mut wait).collect()
         });
         seen.sort_unstable();
         let expected: Vec<u32> = (0..100).filter(|number| *number != 70).collect();
@@ -164,34 +166,24 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_is_timed_from_its_start() {
-        let since = Instant::now().checked_sub(Duration::from_secs(5)).unwrap();
-        let mut outstanding = Outstanding::on_this_thread();
-        let (value, took) = outstanding.push(since, std::future::ready(1)).unwrap();
-        assert_eq!(value, 1);
-        assert!(took >= Duration::from_secs(5));
-        assert!(outstanding.wait_any(&Interrupt::default()).unwrap().is_none());
-    }
-
-    #[test]
     fn wait_until_returns_at_the_deadline_or_on_completion() {
         let future = ManuallyCompletedFuture::default();
         let mut outstanding = Outstanding::on_this_thread();
         assert!(outstanding.wait_until(Instant::now() + Duration::from_secs(60)).is_none());
-        assert!(outstanding.push(Instant::now(), future.clone()).is_none());
+        assert!(outstanding.push(future.clone()).is_none());
         assert!(outstanding.wait_until(Instant::now() + Duration::from_millis(5)).is_none());
         assert_eq!(outstanding.in_flight(), 1);
         thread::scope(|scope| {
             scope.spawn(|| future.complete(3));
             let ended = outstanding.wait_until(Instant::now() + Duration::from_secs(60));
-            assert_eq!(ended.unwrap().0, 3);
+            assert_eq!(ended, Some(3));
         });
     }
 
     #[test]
     fn an_interrupt_ends_the_wait_for_a_stuck_future() {
         let mut outstanding = Outstanding::on_this_thread();
-        assert!(outstanding.push(Instant::now(), ManuallyCompletedFuture::default()).is_none());
+        assert!(outstanding.push(ManuallyCompletedFuture::default()).is_none());
         let interrupt = Interrupt::default();
         thread::scope(|scope| {
             scope.spawn(|| interrupt.raise());

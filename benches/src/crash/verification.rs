@@ -1,10 +1,10 @@
 //! Reads back and verifies all data that a killed process left.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::check::PartitionChecker;
 use crate::engine_adapter::{BenchmarkTopic, Engine, PolledRecords};
-use crate::outstanding::Outstanding;
+use crate::outstanding::block_on;
 use crate::phases::RoundContext;
 use crate::phases::plan::SentBatchCounts;
 use crate::run_error::RunError;
@@ -59,7 +59,6 @@ fn poll_blocking<E: Engine>(
     partition: u32,
     offset: u64,
 ) -> Result<E::Records, RunError> {
-    let mut outstanding = Outstanding::on_this_thread();
     let call = engine.poll(
         BenchmarkTopic::Written,
         partition,
@@ -67,10 +66,7 @@ fn poll_blocking<E: Engine>(
         context.poll_bytes_max,
         Duration::ZERO,
     );
-    let (records, _) = match outstanding.push(Instant::now(), call) {
-        Some(ended) => ended,
-        None => outstanding.wait_any(context.interrupt)?.expect("the poll was just pushed"),
-    };
+    let records = block_on(context.interrupt, call)?;
     let doing = || format!("polling partition {partition} at {offset} after a kill");
     records.map_err(|source| RunError::Engine { operation: doing(), source })
 }

@@ -14,7 +14,7 @@ use crate::engine_adapter::{
 use crate::interrupt::Interrupt;
 use crate::latency::Latency;
 use crate::micro::{self, OneShard};
-use crate::outstanding::Outstanding;
+use crate::outstanding::block_on;
 use crate::raw_io::{RawIo, RawIoError, Step};
 use crate::run_error::user_message;
 use crate::work_dir::WorkDir;
@@ -184,15 +184,4 @@ fn measure_durable_append_p50_us(
     }
     engine.close()?;
     Ok(latency.percentile_us(50.0))
-}
-
-fn block_on<F: Future>(
-    interrupt: &Interrupt,
-    future: F,
-) -> Result<F::Output, crate::interrupt::Interrupted> {
-    let mut outstanding = Outstanding::on_this_thread();
-    if let Some((output, _)) = outstanding.push(std::time::Instant::now(), future) {
-        return Ok(output);
-    }
-    Ok(outstanding.wait_any(interrupt)?.expect("one is in flight").0)
 }

@@ -283,7 +283,7 @@ fn topic_id(topic: BenchmarkTopic) -> u32 {
 mod tests {
     use super::*;
     use crate::content::{BatchId, Content, Outbox};
-    use crate::outstanding::Outstanding;
+    use crate::outstanding::block_on;
     use crate::run::Settings;
     use crate::work_dir::tests::test_dir;
 
@@ -323,11 +323,8 @@ mod tests {
             append.await.unwrap();
             poll.await.unwrap().next_offset()
         };
-        let mut outstanding = Outstanding::on_this_thread();
-        let ended = outstanding.push(std::time::Instant::now(), all);
-        let (next_offset, _) = ended.or_else(|| outstanding.wait_any(&interrupt).unwrap()).unwrap();
+        let next_offset = block_on(&interrupt, all).unwrap();
         assert_eq!(next_offset, 1);
-        drop(outstanding);
         open.close().unwrap();
     }
 }

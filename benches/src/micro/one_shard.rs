@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::path::Path;
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corelog::machine::Runtime;
 use corelog::stats::PartitionStats;
@@ -12,7 +12,7 @@ use corelog::{Client, Engine, EngineBuilder, Limits, PartitionId, ShardContext, 
 use super::Failed;
 use super::cpu::{self, ClockSnapshot, Cpu};
 use crate::interrupt::Interrupt;
-use crate::outstanding::Outstanding;
+use crate::outstanding::{Outstanding, block_on};
 
 /// The id of the stream that contains all topics.
 const STREAM_ID: u32 = 0;
@@ -109,10 +109,10 @@ impl OneShard {
         for number in 0..count {
             let code = code.clone();
             let job = self.engine.run_on_shard(0, move |shard| code(shard, number));
-            assert!(jobs.push(Instant::now(), job).is_none_or(|(ended, _)| ended.is_err()));
+            assert!(jobs.push(job).is_none_or(|ended| ended.is_err()));
         }
         let mut results = Vec::new();
-        while let Some((ended, _)) = jobs.wait_any(&self.interrupt).map_err(|_| "stopped")? {
+        while let Some(ended) = jobs.wait_any(&self.interrupt)? {
             results.push(ended??);
         }
         // A job that was rejected immediately has no entry in `results`.
@@ -161,11 +161,6 @@ impl OneShard {
 impl Interrupt {
     /// Blocks until `future` completes. Fails if the user interrupts the wait.
     pub fn awaited<F: Future>(&self, future: F) -> Result<F::Output, Failed> {
-        let mut outstanding = Outstanding::on_this_thread();
-        if let Some((output, _)) = outstanding.push(Instant::now(), future) {
-            return Ok(output);
-        }
-        let ended = outstanding.wait_any(self).map_err(|_| "stopped")?;
-        Ok(ended.expect("one is in flight").0)
+        Ok(block_on(self, future)?)
     }
 }

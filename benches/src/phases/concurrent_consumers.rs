@@ -128,19 +128,19 @@ impl<'a, E: Engine> Consumer<'a, E> {
         let mut outstanding = Outstanding::on_this_thread();
         let mut replies = Vec::new();
         for number in 0..self.cursors.len() {
-            replies.extend(outstanding.push(start, self.poll(number)).map(|ended| ended.0));
+            replies.extend(outstanding.push(self.poll(number)));
         }
         while !self.context.interrupt.is_raised() {
             let reply = match replies.pop() {
                 Some(reply) => reply,
                 None if outstanding.in_flight() == 0 => break,
                 None => match outstanding.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL) {
-                    Some((reply, _)) => reply,
+                    Some(reply) => reply,
                     None => continue,
                 },
             };
             if let Some(number) = self.handle_reply(reply, &mut stats)? {
-                replies.extend(outstanding.push(start, self.poll(number)).map(|ended| ended.0));
+                replies.extend(outstanding.push(self.poll(number)));
             }
         }
         Ok(Some(stats))

@@ -3,14 +3,14 @@
 
 use std::time::{Duration, Instant};
 
+use super::RoundContext;
 use super::phase_stats::{PhaseStats, TimedOperation};
 use super::poll::{PartitionToRead, read_and_check_partition};
 use super::produce::{self, ProducerWorkload, StartBarrier};
-use super::{INTERRUPT_CHECK_INTERVAL, RoundContext};
 use crate::check::PartitionChecker;
 use crate::content::{BatchId, Outbox};
 use crate::engine_adapter::{BenchmarkTopic, Engine};
-use crate::outstanding::Outstanding;
+use crate::outstanding::block_on;
 use crate::phases::plan::{AppendPlan, SentBatchCounts};
 use crate::run_error::RunError;
 
@@ -111,17 +111,7 @@ fn append_and_wait<E: Engine>(
     let bytes = batch.len() as u64;
     let messages = u64::from(context.content.message_count(id));
     let sent_at = Instant::now();
-    let mut outstanding = Outstanding::on_this_thread();
-    let mut completed = outstanding.push(sent_at, engine.append(BenchmarkTopic::Durable, 0, batch));
-    let result = loop {
-        if let Some((result, _)) =
-            completed.or_else(|| outstanding.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL))
-        {
-            break result;
-        }
-        context.interrupt.check()?;
-        completed = None;
-    };
+    let result = block_on(context.interrupt, engine.append(BenchmarkTopic::Durable, 0, batch))?;
     let acked_at = Instant::now();
     let doing = || "appending durably".to_owned();
     result.map_err(|source| RunError::Engine { operation: doing(), source })?;

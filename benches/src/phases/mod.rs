@@ -23,11 +23,15 @@ pub(crate) mod produce;
 pub(crate) mod schedule;
 pub(crate) mod segment_verification;
 
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use crate::content::Content;
 use crate::interrupt::Interrupt;
 use crate::live_throughput::LiveCounters;
+use crate::outstanding::INTERRUPT_CHECK_INTERVAL;
+use crate::phases::phase_stats::PhaseStats;
+use crate::run_error::RunError;
 
 /// The state that all phases of a round share.
 #[derive(Debug, Clone, Copy)]
@@ -45,8 +49,32 @@ pub(crate) struct RoundContext<'a> {
 /// How long an interrupted phase waits for outstanding replies.
 const REPLY_TIMEOUT_AFTER_INTERRUPT: Duration = Duration::from_secs(5);
 
-/// How often a waiting thread checks for an interrupt.
-const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Divides the partitions among `threads`, which call `read` for each until the user interrupts
+/// them. Returns the statistics of all threads.
+fn read_partitions_on_threads(
+    interrupt: &Interrupt,
+    partitions: u32,
+    threads: u32,
+    read: impl Fn(u32, &mut PhaseStats) -> Result<(), RunError> + Sync,
+) -> Result<PhaseStats, RunError> {
+    let threads = threads.clamp(1, partitions.max(1));
+    let start = Instant::now();
+    let work = &|first| {
+        let mut stats = PhaseStats::new(start);
+        let own = (first..partitions).step_by(threads as usize);
+        own.take_while(|_| !interrupt.is_raised())
+            .try_for_each(|partition| read(partition, &mut stats))
+            .map(|()| stats)
+    };
+    thread::scope(|scope| {
+        let readers = Vec::from_iter((0..threads).map(|first| scope.spawn(move || work(first))));
+        let mut all = PhaseStats::new(start);
+        for reader in readers {
+            all.merge(&reader.join().expect("a reader panicked")?);
+        }
+        Ok(all)
+    })
+}
 
 #[cfg(test)]
 mod tests;

@@ -4,11 +4,10 @@
 //! bypasses the page cache. Like a real pipelined consumer, each one requests the next records
 //! before it checks the current ones.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::phase_stats::{PhaseStats, TimedOperation};
-use super::{INTERRUPT_CHECK_INTERVAL, RoundContext};
+use super::{INTERRUPT_CHECK_INTERVAL, RoundContext, read_partitions_on_threads};
 use crate::check::{Mismatch, MismatchKind, PartitionChecker};
 use crate::engine_adapter::{BenchmarkTopic, Engine, PolledRecords};
 use crate::outstanding::Outstanding;
@@ -28,42 +27,23 @@ pub(crate) fn poll_and_verify_partitions<E: Engine>(
     consumers: u32,
     has_retention: bool,
 ) -> Result<PhaseStats, RunError> {
-    let consumers = consumers.clamp(1, partitions.max(1));
-    let start = Instant::now();
-    let read: Vec<Result<PhaseStats, RunError>> = thread::scope(|scope| {
-        let consume = move |consumer: u32| {
-            let mut stats = PhaseStats::new(start);
-            for partition in (consumer..partitions).step_by(consumers as usize) {
-                let batches = sent.counts_by_producer(partition);
-                let producers = u16::try_from(batches.len()).expect("producers are counted by u16");
-                let RoundContext { content, round, .. } = context;
-                let checker = if has_retention {
-                    PartitionChecker::with_unknown_start_offset(
-                        content, round, partition, producers,
-                    )
-                    .allowing_offset_gaps()
-                } else {
-                    PartitionChecker::new(content, round, partition, producers)
-                };
-                let end_offset = sent.end_offset(partition, content, round);
-                let log = PartitionToRead { topic: BenchmarkTopic::Written, partition, end_offset };
-                if let Some(checker) =
-                    read_and_check_partition(engine, context, log, checker, &mut stats)?
-                {
-                    checker.check_log_end(batches)?;
-                }
-            }
-            Ok(stats)
+    read_partitions_on_threads(context.interrupt, partitions, consumers, |partition, stats| {
+        let batches = sent.counts_by_producer(partition);
+        let producers = u16::try_from(batches.len()).expect("producers are counted by u16");
+        let RoundContext { content, round, .. } = context;
+        let checker = if has_retention {
+            PartitionChecker::with_unknown_start_offset(content, round, partition, producers)
+                .allowing_offset_gaps()
+        } else {
+            PartitionChecker::new(content, round, partition, producers)
         };
-        let threads: Vec<_> =
-            (0..consumers).map(|consumer| scope.spawn(move || consume(consumer))).collect();
-        threads.into_iter().map(|one| one.join().expect("a consumer panicked")).collect()
-    });
-    let mut all = PhaseStats::new(start);
-    for one in read {
-        all.merge(&one?);
-    }
-    Ok(all)
+        let end_offset = sent.end_offset(partition, content, round);
+        let log = PartitionToRead { topic: BenchmarkTopic::Written, partition, end_offset };
+        if let Some(checker) = read_and_check_partition(engine, context, log, checker, stats)? {
+            checker.check_log_end(batches)?;
+        }
+        Ok(())
+    })
 }
 
 /// A partition to read, and the offset at which to stop.
@@ -93,12 +73,12 @@ pub(crate) fn read_and_check_partition<'a, E: Engine>(
     if checker.next_offset() >= end_offset {
         return Ok(Some(checker));
     }
-    let mut completed = outstanding.push(Instant::now(), poll(checker.next_offset()));
+    let mut completed = outstanding.push(poll(checker.next_offset()));
     while checker.next_offset() < end_offset {
         if context.interrupt.is_raised() {
             return Ok(None);
         }
-        let Some(((sent_at, records), _)) = completed
+        let Some((sent_at, records)) = completed
             .take()
             .or_else(|| outstanding.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL))
         else {
@@ -113,7 +93,7 @@ pub(crate) fn read_and_check_partition<'a, E: Engine>(
         })?;
         let next = records.next_offset();
         if next < end_offset {
-            completed = outstanding.push(Instant::now(), poll(next));
+            completed = outstanding.push(poll(next));
         }
         for slice in records.slices() {
             checker.feed(slice)?;

@@ -265,8 +265,8 @@ impl<'a, E: Engine> Producer<'a, E> {
         let call = self.engine.append(self.load.topic, topic_partition, batch);
         self.sent.increment(self.producer_id, partition);
         let completion: PendingAppend<'a> = Box::pin(async move { (id, operation, call.await) });
-        match self.appends_in_flight.push(sent_at, completion) {
-            Some((completion, _)) => self.record_ack(completion, stats),
+        match self.appends_in_flight.push(completion) {
+            Some(completion) => self.record_ack(completion, stats),
             None => Ok(()),
         }
     }
@@ -289,7 +289,7 @@ impl<'a, E: Engine> Producer<'a, E> {
     fn wait_for_capacity(&mut self, stats: &mut PhaseStats) -> Result<(), RunError> {
         while self.appends_in_flight.in_flight() >= self.load.in_flight_max_per_producer {
             match self.appends_in_flight.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL) {
-                Some((completion, _)) => self.record_ack(completion, stats)?,
+                Some(completion) => self.record_ack(completion, stats)?,
                 None if self.context.interrupt.is_raised() => break,
                 None => {}
             }
@@ -310,7 +310,7 @@ impl<'a, E: Engine> Producer<'a, E> {
             }
             let left = left.min(INTERRUPT_CHECK_INTERVAL);
             match self.appends_in_flight.wait_until(Instant::now() + left) {
-                Some((completion, _)) => self.record_ack(completion, stats)?,
+                Some(completion) => self.record_ack(completion, stats)?,
                 None if self.appends_in_flight.in_flight() == 0 => thread::sleep(left),
                 None => {}
             }
@@ -324,7 +324,7 @@ impl<'a, E: Engine> Producer<'a, E> {
         let mut stopped = None;
         while self.appends_in_flight.in_flight() > 0 {
             match self.appends_in_flight.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL) {
-                Some((completion, _)) => self.record_ack(completion, stats)?,
+                Some(completion) => self.record_ack(completion, stats)?,
                 None if self.context.interrupt.is_raised() => {
                     let since = *stopped.get_or_insert_with(Instant::now);
                     if since.elapsed() > REPLY_TIMEOUT_AFTER_INTERRUPT {

@@ -8,15 +8,14 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::Instant;
 
 use corelog_format::names;
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, UnverifiedBatch};
 use rustix::fs::{Advice, Mode, OFlags, fadvise, open};
 
-use super::RoundContext;
 use super::phase_stats::{PhaseStats, TimedOperation};
+use super::{RoundContext, read_partitions_on_threads};
 use crate::check::{BatchLocation, Mismatch, MismatchKind, PartitionChecker};
 use crate::phases::plan::SentBatchCounts;
 use crate::raw_io::{BufferSlots, Ring};
@@ -52,36 +51,21 @@ pub(crate) fn verify_segment_files(
     context: RoundContext<'_>,
     topic: TopicToVerify<'_>,
 ) -> Result<PhaseStats, RunError> {
-    let readers = topic.reader_threads.clamp(1, topic.partitions.max(1));
-    let start = Instant::now();
-    let read: Vec<Result<PhaseStats, RunError>> = thread::scope(|scope| {
-        let work = move |reader: u32| {
-            let mut stats = PhaseStats::new(start);
-            for partition in (reader..topic.partitions).step_by(readers as usize) {
-                if !verify_partition_unless_interrupted(context, topic, partition, &mut stats)? {
-                    break;
-                }
-            }
-            Ok(stats)
-        };
-        let threads: Vec<_> =
-            (0..readers).map(|reader| scope.spawn(move || work(reader))).collect();
-        threads.into_iter().map(|one| one.join().expect("a reader panicked")).collect()
-    });
-    let mut all = PhaseStats::new(start);
-    for one in read {
-        all.merge(&one?);
-    }
-    Ok(all)
+    read_partitions_on_threads(
+        context.interrupt,
+        topic.partitions,
+        topic.reader_threads,
+        |partition, stats| verify_partition(context, topic, partition, stats),
+    )
 }
 
-/// Verifies all segments of one partition. Returns false if interrupted.
-fn verify_partition_unless_interrupted(
+/// Verifies all segments of one partition, unless it is interrupted.
+fn verify_partition(
     context: RoundContext<'_>,
     topic: TopicToVerify<'_>,
     partition: u32,
     stats: &mut PhaseStats,
-) -> Result<bool, RunError> {
+) -> Result<(), RunError> {
     let RoundContext { content, round, .. } = context;
     let checker = if topic.has_retention {
         PartitionChecker::with_unknown_start_offset(content, round, partition, topic.producers)
@@ -103,14 +87,14 @@ fn verify_partition_unless_interrupted(
             .verify_file_unless_interrupted(context, stats)
             .map_err(|error| error.into_run_error(io))?
         {
-            return Ok(false);
+            return Ok(());
         }
     }
     stats.messages += reader.checker.messages_checked();
     if let Some(sent) = topic.sent {
         reader.checker.check_log_end(sent.counts_by_producer(partition))?;
     }
-    Ok(true)
+    Ok(())
 }
 
 /// Returns a partition's `.log` files, oldest first. They are named after their first offsets, so
@@ -135,9 +119,12 @@ fn read_back_error(path: &Path, source: io::Error) -> RunError {
 }
 
 /// An error from reading back a segment file.
+#[derive(Debug, thiserror::Error)]
 enum ReadError {
-    Io(io::Error),
-    Mismatch(Mismatch),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Mismatch(#[from] Mismatch),
 }
 
 impl ReadError {
@@ -166,18 +153,17 @@ impl SegmentReader<'_> {
         context: RoundContext<'_>,
         stats: &mut PhaseStats,
     ) -> Result<bool, ReadError> {
-        let file = open_uncached(&self.path).map_err(ReadError::Io)?;
-        let len = file.metadata().map_err(ReadError::Io)?.len();
+        let file = open_uncached(&self.path)?;
+        let len = file.metadata()?.len();
         let blocks = len.div_ceil(BYTES_PER_READ as u64);
         if blocks == 0 {
             return Ok(true);
         }
         let depth = QUEUE_DEPTH.min(usize::try_from(blocks).unwrap_or(QUEUE_DEPTH));
-        let slots = BufferSlots::new(depth, BYTES_PER_READ).map_err(ReadError::Io)?;
-        let mut ring = Ring::new(file, slots).map_err(ReadError::Io)?;
+        let slots = BufferSlots::new(depth, BYTES_PER_READ)?;
+        let mut ring = Ring::new(file, slots)?;
         let mut slots: Vec<(Instant, Option<usize>)> = vec![(Instant::now(), None); depth];
-        for (slot, state) in slots.iter_mut().enumerate() {
-            *state = (Instant::now(), None);
+        for slot in 0..depth {
             ring.queue_read(slot, (slot * BYTES_PER_READ) as u64);
         }
         for block in 0..blocks {
@@ -185,8 +171,7 @@ impl SegmentReader<'_> {
                 return Ok(false);
             }
             let slot = (block % depth as u64) as usize;
-            let (sent_at, got) =
-                wait_for_read(&mut ring, &mut slots, slot).map_err(ReadError::Io)?;
+            let (sent_at, got) = wait_for_read(&mut ring, &mut slots, slot)?;
             let bytes = &ring.idle_slot_mut(slot)[..got];
             let operation = TimedOperation {
                 scheduled_at: None,
