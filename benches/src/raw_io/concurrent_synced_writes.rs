@@ -8,9 +8,6 @@ use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use corelog_io::sim::Rng;
-
-use super::buffers::BufferSlots;
 use super::ring::{Ring, WriteSync};
 use super::synced_writes::Method;
 use super::{RawIo, RawIoError, Step, file};
@@ -81,11 +78,8 @@ pub(super) fn measure(
     let mut ring = prepare_ring(raw_io, many)?;
     let failed = |position, error| RawIoError::new(Step::Write { position }, &path, error);
     let start = Instant::now();
-    let mut slots =
-        vec![
-            WriteSlotState { completed_writes: 0, sent_at: start, pending_completions: 0 };
-            many.depth
-        ];
+    let idle = WriteSlotState { completed_writes: 0, sent_at: start, pending_completions: 0 };
+    let mut slots = vec![idle; many.depth];
     for (number, slot) in slots.iter_mut().enumerate() {
         slot.queue_next_write(&mut ring, number, many);
     }
@@ -183,13 +177,7 @@ fn prepare_ring(raw_io: &RawIo, many: Many) -> Result<Ring, RawIoError> {
         })
         .collect::<Result<_, _>>()?;
     let first = path(0);
-    let slots = BufferSlots::new(depth, block)
-        .map_err(|error| RawIoError::new(Step::Map, &first, error))?;
-    let mut ring = Ring::with_files(files, slots)
-        .map_err(|error| RawIoError::new(Step::Ring, &first, error))?;
-    for slot in 0..depth {
-        Rng::new(slot as u64).fill(ring.idle_slot_mut(slot));
-    }
+    let mut ring = super::prepare_ring(files, depth, block, &first)?;
     for write_number in 0..many.blocks_per_slot() {
         write_block_per_slot(&mut ring, many, write_number, &first)?;
     }
@@ -207,7 +195,7 @@ fn write_block_per_slot(
     write_number: u64,
     path: &Path,
 ) -> Result<(), RawIoError> {
-    let failed = |error| RawIoError::new(Step::Write { position: 0 }, path, error);
+    let failed = Step::Write { position: 0 }.failed_on(path);
     for slot in 0..ring.slot_count() {
         ring.queue_write(slot, many.write_position(slot, write_number), WriteSync::Unsynced);
     }
@@ -223,6 +211,8 @@ fn write_block_per_slot(
 #[cfg(test)]
 mod tests {
     use std::fs;
+
+    use corelog_io::sim::Rng;
 
     use super::*;
 

@@ -18,7 +18,7 @@ pub(super) fn create_preallocated(path: &Path, bytes: u64) -> Result<File, RawIo
     allocate(&file, path, bytes)?;
     // Pay for the file system's journal commit, and for discarding the removed file's blocks,
     // before timing starts.
-    file.sync_all().map_err(|error| RawIoError::new(Step::Sync, path, error))?;
+    file.sync_all().map_err(Step::Sync.failed_on(path))?;
     Ok(file)
 }
 

@@ -3,10 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use corelog_io::sim::Rng;
-
-use super::ring::{Ring, WriteSync};
-use super::{BLOCK_BYTES, BufferSlots, RawIo, RawIoError, Shape, Step, file, parallel};
+use super::ring::WriteSync;
+use super::{BLOCK_BYTES, RawIo, RawIoError, Shape, Step, file, parallel, prepare_ring};
 
 const QUEUE_DEPTH: usize = 32;
 /// The number of blocks in each ring's file.
@@ -46,15 +44,10 @@ fn measure_requests_per_s(raw_io: &RawIo, rings: usize, writes: bool) -> Result<
     parallel::run_jobs(
         &paths,
         |path| {
-            let failed = |step| move |error| RawIoError::new(step, path, error);
-            let slots = BufferSlots::new(QUEUE_DEPTH, BLOCK_BYTES).map_err(failed(Step::Map))?;
-            let mut ring =
-                Ring::new(file::open_existing_direct(path)?, slots).map_err(failed(Step::Ring))?;
-            (0..QUEUE_DEPTH).for_each(|slot| Rng::new(slot as u64).fill(ring.idle_slot_mut(slot)));
-            Ok(ring)
+            prepare_ring(vec![file::open_existing_direct(path)?], QUEUE_DEPTH, BLOCK_BYTES, path)
         },
         |path, ring| {
-            let failed = |error| RawIoError::new(Step::Ring, path, error);
+            let failed = Step::Ring.failed_on(path);
             let mut idle: Vec<usize> = (0..QUEUE_DEPTH).collect();
             let start = Instant::now();
             let mut block = 0;

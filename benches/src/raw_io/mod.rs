@@ -23,9 +23,12 @@ mod uring_probe;
 mod workload_matched;
 
 use std::fmt;
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use corelog_io::sim::Rng;
 
 use crate::interrupt::Interrupt;
 use crate::live_throughput::LiveCounters;
@@ -259,6 +262,21 @@ impl RawIo {
     }
 }
 
+/// Creates a ring for `files` with `slots` buffers of `block` bytes. Errors name `path`.
+fn prepare_ring(
+    files: Vec<File>,
+    slots: usize,
+    block: usize,
+    path: &Path,
+) -> Result<Ring, RawIoError> {
+    let buffers = BufferSlots::new(slots, block).map_err(Step::Map.failed_on(path))?;
+    let mut ring = Ring::with_files(files, buffers).map_err(Step::Ring.failed_on(path))?;
+    // Random contents, as in the engine's benchmark, so that a compressing device gains no
+    // advantage.
+    (0..slots).for_each(|slot| Rng::new(slot as u64).fill(ring.idle_slot_mut(slot)));
+    Ok(ring)
+}
+
 /// The operation during which the baseline failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
@@ -286,6 +304,12 @@ pub enum Step {
     Remove,
     /// The user requested a stop. This is not a failure.
     Interrupted,
+}
+
+impl Step {
+    fn failed_on(self, path: &Path) -> impl Fn(io::Error) -> RawIoError + Copy {
+        move |source| RawIoError::new(self, path, source)
+    }
 }
 
 /// An error while measuring the raw I/O baseline.

@@ -6,9 +6,6 @@
 use std::collections::VecDeque;
 use std::path::PathBuf;
 
-use corelog_io::sim::Rng;
-
-use super::buffers::BufferSlots;
 use super::ring::{Ring, WriteSync};
 use super::{RawIo, RawIoError, Shape, Step, file, parallel};
 
@@ -34,14 +31,10 @@ pub(super) fn measure_writes_per_s(
 
 /// Creates preallocated files and a ring with one buffer slot per file.
 fn prepare_ring(paths: &[PathBuf], block: usize) -> Result<Ring, RawIoError> {
-    let failed = |step| move |error| RawIoError::new(step, &paths[0], error);
     let files =
         paths.iter().map(|path| file::create_preallocated(path, (block * WRITES_PER_FILE) as u64));
     let files = files.collect::<Result<_, _>>()?;
-    let slots = BufferSlots::new(paths.len(), block).map_err(failed(Step::Map))?;
-    let mut ring = Ring::with_files(files, slots).map_err(failed(Step::Ring))?;
-    (0..paths.len()).for_each(|slot| Rng::new(slot as u64).fill(ring.idle_slot_mut(slot)));
-    Ok(ring)
+    super::prepare_ring(files, paths.len(), block, &paths[0])
 }
 
 fn write_round_robin(
@@ -63,7 +56,7 @@ fn write_round_robin(
         while let Some(done) = ring.next_completion() {
             let position = positions[done.buffer_slot];
             let path = &paths[done.buffer_slot];
-            let failed = |error| RawIoError::new(Step::Write { position }, path, error);
+            let failed = Step::Write { position }.failed_on(path);
             positions[done.buffer_slot] += u64::from(done.transferred_bytes.map_err(failed)?);
             if positions[done.buffer_slot] < (shape.block * WRITES_PER_FILE) as u64 {
                 idle.push_back(done.buffer_slot);
@@ -76,6 +69,8 @@ fn write_round_robin(
 #[cfg(test)]
 mod tests {
     use std::fs;
+
+    use corelog_io::sim::Rng;
 
     use super::*;
     use crate::interrupt::Interrupt;

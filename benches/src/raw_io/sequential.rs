@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use corelog_io::sim::Rng;
 
-use super::buffers::BufferSlots;
 use super::parallel::{self, RingTiming};
 use super::ring::{Ring, WriteSync};
 use super::sync_schedule::{SyncPlan, SyncSchedule};
@@ -133,7 +132,7 @@ fn ring_jobs(shape: Shape, direction: Direction, path: impl Fn(usize) -> PathBuf
 fn sync_files(jobs: &[RingJob]) -> Result<(), RawIoError> {
     jobs.iter().try_for_each(|RingJob { path, .. }| {
         let synced = file::open_existing_direct(path)?.sync_all();
-        synced.map_err(|error| RawIoError::new(Step::Sync, path, error))
+        synced.map_err(Step::Sync.failed_on(path))
     })
 }
 
@@ -182,16 +181,7 @@ fn prepare_ring(job: &RingJob, blocks: u64, shape: Shape) -> Result<Ring, RawIoE
         Direction::Read => file::open_existing_direct(path)?,
     };
     let count = job.buffer_count.min(usize::try_from(blocks).unwrap_or(usize::MAX));
-    let slots = BufferSlots::new(count, shape.block)
-        .map_err(|error| RawIoError::new(Step::Map, path, error))?;
-    let mut ring =
-        Ring::new(file, slots).map_err(|error| RawIoError::new(Step::Ring, path, error))?;
-    // Random contents, as in the engine's benchmark, so that a compressing device gains no
-    // advantage.
-    for slot in 0..count {
-        Rng::new(slot as u64).fill(ring.idle_slot_mut(slot));
-    }
-    Ok(ring)
+    super::prepare_ring(vec![file], count, shape.block, path)
 }
 
 struct JobRunner<'a> {
@@ -242,8 +232,7 @@ impl JobRunner<'_> {
             waited.map_err(|error| self.read_or_write_error(positions[0], error))?;
             while let Some(done) = self.ring.next_completion() {
                 if done.is_fdatasync {
-                    done.transferred_bytes
-                        .map_err(|error| RawIoError::new(Step::Sync, &self.job.path, error))?;
+                    done.transferred_bytes.map_err(Step::Sync.failed_on(&self.job.path))?;
                     syncs.completed_syncs += 1;
                     continue;
                 }

@@ -168,7 +168,7 @@ pub(super) fn measure_latencies(
                 ring.idle_slot_mut(0)[..8].copy_from_slice(&position.to_le_bytes());
                 let start = Instant::now();
                 write_on_ring(ring, position, way.0.to_write_sync(), way.1)
-                    .map_err(|error| RawIoError::new(Step::Write { position }, &path, error))?;
+                    .map_err(Step::Write { position }.failed_on(&path))?;
                 synced.record(way, start.elapsed());
                 raw_io.check_interrupt(&path)?;
             }
@@ -184,9 +184,9 @@ fn create_written_file(path: &Path) -> Result<(), RawIoError> {
     let mut ring = ring_with_one_slot(file, GROUP_BYTES_MAX, path, Ring::with_files)?;
     for position in (0..FILE_BYTES).step_by(GROUP_BYTES_MAX) {
         write_on_ring(&mut ring, position, WriteSync::Unsynced, Wait::Sleeping)
-            .map_err(|error| RawIoError::new(Step::Write { position }, path, error))?;
+            .map_err(Step::Write { position }.failed_on(path))?;
     }
-    ring.files()[0].sync_all().map_err(|error| RawIoError::new(Step::Sync, path, error))
+    ring.files()[0].sync_all().map_err(Step::Sync.failed_on(path))
 }
 
 fn ring_with_one_slot(
@@ -195,10 +195,8 @@ fn ring_with_one_slot(
     path: &Path,
     new: fn(Vec<File>, BufferSlots) -> io::Result<Ring>,
 ) -> Result<Ring, RawIoError> {
-    let slots =
-        BufferSlots::new(1, bytes).map_err(|error| RawIoError::new(Step::Map, path, error))?;
-    let mut ring =
-        new(vec![file], slots).map_err(|error| RawIoError::new(Step::Ring, path, error))?;
+    let slots = BufferSlots::new(1, bytes).map_err(Step::Map.failed_on(path))?;
+    let mut ring = new(vec![file], slots).map_err(Step::Ring.failed_on(path))?;
     Rng::new(0).fill(ring.idle_slot_mut(0));
     Ok(ring)
 }

@@ -62,7 +62,7 @@ impl WorkloadMatchedBaseline {
         let rate = self.measure_mb_per_s(raw_io, Some(&checksummed_block(self.block_bytes)))?;
         for path in self.paths(raw_io) {
             let synced = file::open_existing_direct(&path)?.sync_all();
-            synced.map_err(|error| RawIoError::new(Step::Sync, &path, error))?;
+            synced.map_err(Step::Sync.failed_on(&path))?;
         }
         Ok(rate)
     }
