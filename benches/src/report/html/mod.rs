@@ -8,9 +8,8 @@ mod charts;
 mod markup;
 pub(crate) mod multi_run_page;
 mod plot;
-mod shard_scaling_charts;
+mod series_charts;
 mod summary_cards;
-mod sweep_charts;
 
 use std::fmt::Write;
 

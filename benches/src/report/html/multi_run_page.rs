@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::markup::key_value_table;
-use super::{html_document, page_header, shard_scaling_charts, sweep_charts, warning_paragraph};
+use super::{html_document, page_header, series_charts, warning_paragraph};
 use crate::report::warnings;
 use crate::run::preset::Preset;
 
@@ -19,8 +19,8 @@ pub(crate) fn detect_preset(points: &[Value]) -> Option<Preset> {
 pub(crate) fn render_page(preset: Preset, points: &[Value]) -> String {
     let complete = warnings::completed_runs(points);
     let (title, charts) = match preset {
-        Preset::Scale => ("Corelog scaling", shard_scaling_charts::render_charts(complete)),
-        _ => ("Corelog sweep", sweep_charts::render_charts(complete)),
+        Preset::Scale => ("Corelog scaling", series_charts::scale_charts(complete)),
+        _ => ("Corelog sweep", series_charts::sweep_charts(complete)),
     };
     let first = points.first().unwrap_or(&Value::Null);
     let warnings: String =
