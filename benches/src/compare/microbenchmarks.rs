@@ -335,61 +335,33 @@ mod tests {
 
     #[test]
     fn rows_that_changed_beyond_the_noise_are_reported() {
-        let old = microbenchmark_result("1 KB", "MB/s", 1000.0, true);
-        let (worse, text) = regression_flag_and_report(&old, &old);
-        assert!(!worse && text.contains("1 rows: 1 unchanged, 0 unknown"), "{text}");
-        let (worse, text) =
-            regression_flag_and_report(&old, &microbenchmark_result("1 KB", "MB/s", 900.0, true));
-        assert!(
-            worse
-                && text.starts_with("worse   append: t: 1 KB (own, ring): 0.500 to 0.450, -10.0 %")
-        );
-        let (worse, text) =
-            regression_flag_and_report(&old, &microbenchmark_result("1 KB", "MB/s", 1100.0, true));
-        assert!(!worse && text.starts_with("better  append: t: 1 KB (own, ring)"), "{text}");
-        // This 2 % change is statistically significant, but changes below 3 % are ignored.
-        let (worse, text) =
-            regression_flag_and_report(&old, &microbenchmark_result("1 KB", "MB/s", 980.0, true));
-        assert!(!worse && text.contains("1 unchanged"), "{text}");
+        for (unit, old, new, start) in [
+            ("MB/s", 1000.0, 1000.0, "1 rows: 1 unchanged, 0 unknown"),
+            ("MB/s", 1000.0, 900.0, "worse   append: t: a (own, ring): 0.500 to 0.450, -10.0 %"),
+            ("MB/s", 1000.0, 1100.0, "better  append: t: a (own, ring)"),
+            // This 2 % change is statistically significant, but changes below 3 % are ignored.
+            ("MB/s", 1000.0, 980.0, "1 rows: 1 unchanged"),
+            ("us", 100.0, 120.0, "worse"),
+            ("us", 100.0, 80.0, "better"),
+            ("1", 0.0, 0.0, "1 rows: 1 unchanged"),
+            ("1", 0.0, 3.0, "worse   append: t: a (own, ring): 0.000 to 3.0"),
+            ("1", 3.0, 0.0, "better"),
+        ] {
+            let [old, new] =
+                [old, new].map(|it| microbenchmark_result("a", unit, it, unit == "MB/s"));
+            let (worse, text) = regression_flag_and_report(&old, &new);
+            assert!(text.starts_with(start) && worse == start.starts_with("worse"), "{text}");
+        }
     }
 
     #[test]
-    fn a_longer_time_or_a_missing_row_is_a_regression() {
-        let old = microbenchmark_result("p50", "us", 100.0, false);
-        let (worse, text) =
-            regression_flag_and_report(&old, &microbenchmark_result("p50", "us", 120.0, false));
-        assert!(worse && text.starts_with("worse   append: t: p50"), "{text}");
-        let (worse, text) =
-            regression_flag_and_report(&old, &microbenchmark_result("p50", "us", 80.0, false));
-        assert!(!worse && text.starts_with("better"), "{text}");
-        let (worse, text) =
-            regression_flag_and_report(&old, &microbenchmark_result("p51", "us", 100.0, false));
-        assert!(worse && text.contains("gone    append: t: p50") && text.contains("new     "));
-    }
-
-    #[test]
-    fn different_runtimes_are_compared_as_separate_rows() {
+    fn different_runtimes_are_separate_rows_and_a_missing_row_is_a_regression() {
         let ring = microbenchmark_result("p50", "us", 100.0, false);
         let mut glommio = ring.clone();
         glommio["runtime"] = json!("glommio");
         let (worse, text) = regression_flag_and_report(&ring, &glommio);
         assert!(worse && text.contains("gone    append: t: p50 (own, ring)"), "{text}");
         assert!(text.contains("new     append: t: p50 (own, glommio)"), "{text}");
-    }
-
-    #[test]
-    fn a_change_from_or_to_zero_is_detected() {
-        let none = microbenchmark_result("all", "1", 0.0, false);
-        let some = microbenchmark_result("all", "1", 3.0, false);
-        let (worse, text) = regression_flag_and_report(&none, &none);
-        assert!(!worse && text.contains("1 unchanged"), "{text}");
-        let (worse, text) = regression_flag_and_report(&none, &some);
-        assert!(
-            worse && text.starts_with("worse   append: t: all (own, ring): 0.000 to 3.0"),
-            "{text}"
-        );
-        let (worse, text) = regression_flag_and_report(&some, &none);
-        assert!(!worse && text.starts_with("better"), "{text}");
     }
 
     #[test]

@@ -65,12 +65,19 @@ fn a_run_on_the_ring_runtime_records_it_in_the_settings() {
 }
 
 #[test]
-fn the_mixed_preset_reports_tail_and_catch_up_phases() {
-    let (json, printed) = run_preset("mixed", SMALL_BATCH_FLAGS);
-    assert_eq!(json["settings"]["runtime"], "ring");
-    assert_positive(&json, "/ratio/append");
-    for phase in ["tail", "catch_up"] {
-        assert!(printed.contains(phase), "{printed}");
+fn each_preset_reports_its_phases_with_their_ratios() {
+    for (preset, flags, phases) in [
+        ("mixed", SMALL_BATCH_FLAGS, &["append", "tail", "catch_up", "poll"][..]),
+        ("many-partitions", "--partitions 60 --message-size 400", &["append", "poll"]),
+        ("recovery", SMALL_BATCH_FLAGS, &["open_clean", "open_killed"]),
+        ("verify", SMALL_BATCH_FLAGS, &["poll", "verify"]),
+    ] {
+        let (json, printed) = run_preset(preset, flags);
+        assert_eq!(json["settings"]["runtime"], "ring");
+        for phase in phases {
+            assert!(printed.contains(phase), "{printed}");
+            assert_positive(&json, &format!("/ratio/{phase}"));
+        }
     }
 }
 
@@ -92,13 +99,6 @@ fn a_mixed_run_with_a_short_duration_keeps_its_log_and_baseline_files_small() {
 }
 
 #[test]
-fn the_many_partitions_preset_reports_append_and_poll_ratios() {
-    let (json, _) = run_preset("many-partitions", "--partitions 60 --message-size 400");
-    assert_positive(&json, "/ratio/append");
-    assert_positive(&json, "/ratio/poll");
-}
-
-#[test]
 fn the_small_batches_preset_accepts_size_ranges() {
     let (json, _) = run_preset("small-batches", "--batch-messages 1..5 --message-size 0..300");
     assert_positive(&json, "/ratio/append");
@@ -106,25 +106,10 @@ fn the_small_batches_preset_accepts_size_ranges() {
 }
 
 #[test]
-fn the_recovery_preset_reports_startup_after_a_close_and_a_kill() {
-    let (_, printed) = run_preset("recovery", SMALL_BATCH_FLAGS);
-    for phase in ["open_clean", "open_killed"] {
-        assert!(printed.contains(phase), "{printed}");
-    }
-}
-
-#[test]
 fn the_shuffle_preset_runs_with_shuffling_enabled() {
     let (json, _) = run_preset("shuffle", &format!("{SMALL_BATCH_FLAGS} --partitions 7"));
     assert_positive(&json, "/ratio/append");
     assert_eq!(json["settings"]["shuffle"], true);
-}
-
-#[test]
-fn the_verify_preset_reports_a_verify_phase() {
-    let (json, printed) = run_preset("verify", SMALL_BATCH_FLAGS);
-    assert_positive(&json, "/ratio/poll");
-    assert!(printed.contains("verify"), "{printed}");
 }
 
 #[test]

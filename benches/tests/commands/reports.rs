@@ -100,6 +100,7 @@ fn a_quiet_run_prints_nothing_and_writes_its_results() {
 fn an_unusable_output_path_is_refused_before_the_run() {
     let dir = report_test_dir("outputs");
     for (flags, words) in [
+        ("--json none/a", "cannot write none/a"),
         ("--csv none/a", "cannot write none/a"),
         ("--html none/a", "cannot write none/a"),
         ("--hdr -", "only --json"),
@@ -108,6 +109,7 @@ fn an_unusable_output_path_is_refused_before_the_run() {
         let error = run_and_capture(&dir, 2, &format!("{SMALL_RUN_COMMAND} {flags}"));
         assert!(error.contains(words), "{flags}: {error}");
     }
+    assert!(sorted_entry_names(&dir).is_empty());
 }
 
 /// Writes a result with nine append rounds of about `median_mb_per_s` MB/s.
@@ -162,12 +164,14 @@ fn compare_fails_on_invalid_inputs_or_conditions() {
     write_result_with_throughput(&dir.join("a"), 1000.0);
     fs::write(dir.join("text"), "not a result").unwrap();
     fs::write(dir.join("newer"), "{\"schema\": 3}").unwrap();
+    fs::write(dir.join("quoted"), r#"{"schema": "1"}"#).unwrap();
     fs::write(dir.join("empty"), "{\"schema\": 1, \"phases\": []}").unwrap();
     fs::write(dir.join("other"), "{\"schema\": 1, \"killed\": 20}").unwrap();
     for (words, what) in [
         ("compare a", "<B>"),
         ("compare a none", "cannot read none"),
         ("compare a text", "is not valid JSON"),
+        ("compare quoted a", "no schema"),
         ("compare newer a", "has schema 3"),
         ("compare empty empty", "neither side contains `run` metrics"),
         ("compare a other", "other is not a result of `run`"),
