@@ -146,11 +146,9 @@ fn try_append_and_read_back(
     let engine = CorelogOpener.open(&work_dir.round_dir(number), requirements, interrupt)?;
     let id = BatchId { round: 0, producer: 0, partition: 0, sequence: 0 };
     let batch = Outbox::new(&content).batch(id);
-    let stopped = |_| EngineError::from("stopped");
-    block_on(interrupt, engine.append(BenchmarkTopic::Durable, 0, batch)).map_err(stopped)??;
+    block_on(interrupt, engine.append(BenchmarkTopic::Durable, 0, batch))??;
     let records =
-        block_on(interrupt, engine.poll(BenchmarkTopic::Durable, 0, 0, 1 << 20, Duration::ZERO))
-            .map_err(stopped)??;
+        block_on(interrupt, engine.poll(BenchmarkTopic::Durable, 0, 0, 1 << 20, Duration::ZERO))??;
     let bytes: usize = records.slices().iter().map(bytes::Bytes::len).sum();
     drop(records);
     engine.close()?;

@@ -51,10 +51,7 @@ impl ClockSnapshot {
 }
 
 pub(super) fn read_clock(clock: ClockId) -> Duration {
-    let time = clock_gettime(clock);
-    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
-    let nanos = u32::try_from(time.tv_nsec).unwrap_or(0);
-    Duration::new(seconds, nanos)
+    clock_gettime(clock).try_into().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -31,9 +31,9 @@ const OPEN_LOOP_IN_FLIGHT_BYTES_MAX: usize = 256 << 20;
 
 /// The measurements of the producers and of the concurrent consumers.
 struct AppendMeasurements {
-    producers: PhaseStats,
-    tail_consumers: Option<PhaseStats>,
-    catch_up_consumers: Option<PhaseStats>,
+    append: PhaseStats,
+    tail: Option<PhaseStats>,
+    catch_up: Option<PhaseStats>,
 }
 
 impl<O: EngineOpener> RoundRunner<'_, O> {
@@ -90,17 +90,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                 Ok((measured, Instant::now()))
             },
         )?;
-        let (
-            (
-                AppendMeasurements {
-                    producers: append,
-                    tail_consumers: tail,
-                    catch_up_consumers: catch_up,
-                },
-                used,
-            ),
-            synced_at,
-        ) = appended;
+        let ((measured, used), synced_at) = appended;
+        let AppendMeasurements { append, tail, catch_up } = measured;
         if let Some(raw) = baseline_runs.first() {
             results.granted_io_features = Some(raw.writes.granted);
         }
@@ -252,11 +243,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             if let Some(tail) = &mut tail {
                 tail.extend_end_to(append.start() + append.elapsed());
             }
-            Ok(AppendMeasurements {
-                producers: append,
-                tail_consumers: tail,
-                catch_up_consumers: catch_up?,
-            })
+            Ok(AppendMeasurements { append, tail, catch_up: catch_up? })
         })
     }
 
