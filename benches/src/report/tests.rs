@@ -174,13 +174,13 @@ fn the_brief_report_marks_what_an_interrupted_run_did_not_measure() {
 fn appends_that_keep_up_with_synced_raw_writes_are_limited_by_bandwidth() {
     let mut results = sample_results();
     for round in &mut results.phases[0].rounds {
-        // This is a third of the baseline's burst, and 95 % of its rate with the final sync.
-        round.resource_usage = ResourceUsage::example_for_tests(1_000_000_000);
+        // This is a fifth of the baseline's burst, and 95 % of its rate with the final sync.
+        round.resource_usage = ResourceUsage::example_for_tests(570_000_000);
         round.stats.bytes = 570_000_000;
     }
     let limit = &json_of(&results)["append"]["limit"];
     let percent = |key: &str| (limit[key].as_f64().unwrap() * 100.0).round();
-    assert_eq!((percent("bandwidth_share"), percent("sustained_bandwidth_share")), (33.0, 95.0));
+    assert_eq!((percent("bandwidth_share"), percent("sustained_bandwidth_share")), (19.0, 95.0));
     for shown in with_report(&results, render_text_and_html) {
         assert!(shown.contains("Appends are limited by the disk"), "{shown}");
     }
@@ -607,7 +607,7 @@ fn the_html_page_headlines_the_synced_rate_and_labels_the_unsynced_rate_as_burst
         "75 % of raw I/O (600 MB/s)",
         "75 % of raw speed with its sync (600 MB/s)",
         "burst: 1,800 MB/s, 90 % of raw",
-        "append, round 1: 75 %",
+        "append, round 2: 75 %",
     ] {
         assert!(page.contains(words), "{words}");
     }

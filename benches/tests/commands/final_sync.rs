@@ -9,22 +9,20 @@ use crate::support::{empty_test_dir, read_json, run_bench};
 #[test]
 fn results_of_schema_1_are_compared_by_their_rate_with_the_final_sync() {
     let dir = empty_test_dir("synced-compare");
-    // Both samples append 450 MB/s with the final sync, and 1800 MB/s without.
     let old = include_str!("../../src/report/schema-1.json");
     fs::write(dir.join("old"), old).unwrap();
     fs::write(dir.join("new"), include_str!("../../src/report/golden.json")).unwrap();
     let compared: Value =
         serde_json::from_str(&run_bench(&dir, "compare old new --json", 0)).unwrap();
-    for (key, value) in [
-        ("append.mb_per_s", 450.0),
-        ("append.burst.mb_per_s", 1800.0),
-        ("ratio.append", 0.75),
-        ("ceiling.write_mb_per_s", 600.0),
-        ("poll.mb_per_s", 900.0),
+    for (key, a, b) in [
+        ("append.mb_per_s", 450.0, 450.0),
+        ("append.burst.mb_per_s", 4000.0, 1800.0),
+        ("ratio.append", 0.75, 0.75),
+        ("ceiling.write_mb_per_s", 600.0, 600.0),
     ] {
         let row =
             compared["rows"].as_array().unwrap().iter().find(|row| row["key"] == key).unwrap();
-        assert!(row["a"] == value && row["b"] == value, "{row}");
+        assert!(row["a"] == a && row["b"] == b, "{row}");
     }
     for key in ["append.mb_per_s", "append.with_sync.mb_per_s"] {
         run_bench(&dir, &format!("compare new old --fail-if value:{key}<451"), 1);

@@ -34,7 +34,8 @@ fn run_preset(preset: &str, flags: &str) -> (Value, String) {
     for phase in json["phases"].as_array().unwrap().iter().filter_map(Value::as_str) {
         assert_positive(&json, &format!("/{phase}/mb_per_s"));
         assert_positive(&json, &format!("/{phase}/latency_us/max"));
-        assert_eq!(json[phase]["usage"]["engine_syncs"].is_null(), phase == "verify", "{phase}");
+        let lacks_engine = matches!(phase, "verify" | "open_clean" | "open_killed");
+        assert_eq!(json[phase]["usage"]["engine_syncs"].is_null(), lacks_engine, "{phase}");
     }
     (json, printed)
 }

@@ -135,7 +135,9 @@ fn markup_injected_into_the_json_is_escaped() {
 
 #[test]
 fn incomplete_or_malformed_results_still_render_a_well_formed_page() {
-    for key in ["/append", "/append/rounds/0", "/append/burst", "/ceiling", "/ratio", "/settings"] {
+    for key in
+        ["/append", "/append/rounds/0", "/append/with_sync", "/ceiling", "/ratio", "/settings"]
+    {
         let mut old: Value = serde_json::from_str(include_str!("../schema-1.json")).unwrap();
         *old.pointer_mut(key).unwrap() = json!("text");
         check_well_formed(&render_page(&crate::report::upgrade::upgrade_run(old))).unwrap();
