@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Cross-builds all crates for arm64, and tests them in an emulated machine (scripts/qemu/init-arm64).
+# It runs the format vectors, the stored fixtures, the benchmark and the broker, with pages of 4 and 16 KiB.
 # A data directory goes from the x86-64 broker in target/PROFILE to the arm64 one, and back.
 # Usage: scripts/test-arm64.sh target/PROFILE [KERNEL PACKAGE..]
 # Needs Debian 12 on x86-64, the port 19490, and the CLI from `scripts/interop.sh --build` or

@@ -5,6 +5,8 @@
 #   rust       compiles and runs the pages' Rust programs, and the examples that they name
 #   interface  checks their subcommands, flags and variables, and the defaults in the broker's table of options
 #   manual     runs their procedures with that release's scripts/test-manual.sh, and has its prerequisites
+# Each part first shows that it finds a planted break. A named break is an error if its check no longer fails that
+# way, or if the changelog lacks its quotation.
 # Needs jq, Python and the git history. The logs of failures stay in target/compatibility.
 set -euo pipefail
 shopt -s nullglob

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the Dockerfile and runs both compose files on a private Docker engine, with the commands of docs/deployment.md.
 # The base images are stand-ins, and the programs come from the directory BIN instead of being compiled.
+# .ci/run starts no container, so run this after changing those files.
 # Usage: scripts/test-containers.sh BIN
 # Needs root, Debian 12, the tools below, and the clients from `scripts/interop.sh --build` or CORELOG_IGGY_CLI and
 # CORELOG_PYTHON. The first run downloads the engine to target/docker.

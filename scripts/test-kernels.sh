@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Boots Debian's x86-64 kernels in QEMU, and cuts the power under durable sends to the broker in target/PROFILE.
-# The workload `shared` runs only on XFS. The workload `error` instead follows the runbook after an error of ext4.
+# The workloads `small` and `large` write to segments, and `journaled` sends until the journal has doubled. `shared`
+# runs only on XFS, and makes a reflink copy of the live files just before a send.
+# The workload `error` instead follows the runbook after an error of ext4.
 # Usage: scripts/test-kernels.sh target/PROFILE [FILTER..]
 # A filter is one of the words below. If no word of a line is given, all of that line's values are tested.
 #   5.10 6.1 6.12 6.16.3

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the commands of the manual word for word, on the programs in the directory BIN.
+# Runs the commands of the manual word for word, on the programs in the directory BIN, and fails each of their steps.
 # Usage: scripts/test-manual.sh BIN [SCENARIO..]
 # Needs root, iproute2, loop devices, xfsprogs, openssl, and what `scripts/interop.sh --build` and scripts/test-s3.sh have installed.
 set -euo pipefail

@@ -2,6 +2,8 @@
 # The system tier: tests that need root (mounts, loop devices, FUSE) or tshark, tests of several brokers, and
 # samples of the fault campaigns.
 # Usage: scripts/test-system.sh [ARGUMENTS OF cargo nextest run..]
+# Needs cargo-nextest, fuse3, fuse-overlayfs, util-linux, e2fsprogs, xfsprogs, btrfs-progs and tshark, and what
+# docs/testing.md lists: Linux 6.15 for disks with 16 KiB sectors, and tracefs for the events of ext4 and iomap.
 set -eu
 cd "$(dirname "$0")/.."
 if [ "$(id -u)" != 0 ]; then
