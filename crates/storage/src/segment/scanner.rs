@@ -113,8 +113,8 @@ impl<F: File> BatchWalker<F> {
         self.scan.position()
     }
 
-    /// Returns the next batch, or `None` at the end of the log in this file. Damage is reported
-    /// only if a second read confirms it.
+    /// Returns the next batch, or `None` at the end of the log in this file. Damage and
+    /// unreadable bytes are reported only if a second read confirms them.
     pub(crate) async fn next(&mut self) -> Result<Option<ScannedBatch<F::Bytes>>, ReadFault> {
         let mut retry = Some(self.scan.clone());
         loop {
@@ -162,11 +162,13 @@ impl<F: File> BatchWalker<F> {
         let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
         self.buffer_position_and_bytes = None;
         let bytes = match self.file.read_at(start, wanted).await {
-            // The unreadable sector may be in the read-ahead range, so retry with only the bytes
-            // that are needed.
-            Err(error) if error.is_unreadable() && needed < wanted as u64 => {
-                self.bytes_per_read = 0;
-                self.file.read_at(start, needed as usize).await
+            // The error may be transient, or the unreadable sector may be in the read-ahead range,
+            // so retry with only the bytes that are needed.
+            Err(error) if error.is_unreadable() => {
+                if needed < wanted as u64 {
+                    self.bytes_per_read = 0;
+                }
+                self.file.read_at(start, needed.min(wanted as u64) as usize).await
             }
             read => read,
         };

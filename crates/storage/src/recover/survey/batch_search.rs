@@ -281,7 +281,6 @@ impl<F: File> BatchSearch<F> {
         let mut walker =
             BatchWalker::new(Rc::clone(&self.file), from, self.end_position, 0, expect, BLOCK);
         let mut run = BatchSearchResult::default();
-        let mut retried_position = None;
         while run.newer_format.is_none() {
             match walker.next().await {
                 Ok(Some(found)) => {
@@ -299,10 +298,6 @@ impl<F: File> BatchSearch<F> {
                     (run.valid_batches_end, run.newer_format) = (at + len, Some(why));
                 }
                 Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error),
-                // One error is not enough, because it would turn a torn tail into lasting damage.
-                Err(ReadFault::Io(_)) if retried_position != Some(walker.position()) => {
-                    retried_position = Some(walker.position());
-                }
                 Err(ReadFault::Io(_)) => {
                     run.first_unreadable_position = Some(walker.position());
                     break;

@@ -401,7 +401,7 @@ fn retention_treats_an_unreadable_batch_as_written_at_startup() {
             sim.disk().flip_bit(log_file(0), at, 1).unwrap();
         } else {
             let unreadable = Fault::fail(errno::EIO).of(IoOp::Read).on(".log");
-            sim.disk().inject(unreadable.over(at..at + 1).times(2));
+            sim.disk().inject(unreadable.over(at..at + 1).times(3));
         }
         sim.run(async {
             let log = open_without_cache(&sim).await;
