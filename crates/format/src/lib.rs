@@ -84,7 +84,7 @@ pub use scan::{Expect, Findings, Scan, Step, first_nonzero, scan};
 pub use clock_record::ClockRecord;
 pub use journal::{
     JOURNAL_BATCH_BYTES, JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN, JOURNAL_GROUP_ROOM, JOURNAL_RING_AT,
-    JournalHead, JournalRecord, JournalScan, JournalTear, journal_file_name,
+    JournalHead, JournalRecord, JournalScan, JournalTear, ReassignmentEvidence, journal_file_name,
     parse_journal_file_name, scan_journal,
 };
 pub use manifest::{

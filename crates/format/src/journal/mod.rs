@@ -4,9 +4,11 @@
 //! header's checksum covers its position and the head's salt. This prevents a payload, or stale
 //! data from before a wrap-around, from being mistaken for a header.
 
+mod reassignment;
 mod scan;
 mod torn_write;
 
+pub use reassignment::ReassignmentEvidence;
 pub use scan::{JournalRecord, JournalScan, scan_journal};
 pub use torn_write::JournalTear;
 

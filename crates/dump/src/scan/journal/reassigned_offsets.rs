@@ -1,10 +1,11 @@
-//! Predicts which journal records recovery will set aside because the log has assigned their
-//! offsets again.
+//! Gathers the evidence from which recovery decides that the log has assigned the offsets of journal
+//! records again.
 
+use std::ops::Range;
 use std::path::Path;
 
 use corelog_format::tier::Fork;
-use corelog_format::{JournalRecord, SegmentNote};
+use corelog_format::{JournalRecord, ReassignmentEvidence, SegmentNote};
 
 use super::backlog::end_offset;
 use crate::failure::Failure;
@@ -19,67 +20,59 @@ pub(super) fn first_reassigned_offset(
     durable: &DurableState,
     access: AccessOptions,
     records: &[JournalRecord],
-    has_tears: bool,
+    has_tear: bool,
 ) -> Result<Option<u64>, Failure> {
-    let (Some(first), Some(last), Some(mark)) = (records.first(), records.last(), durable.mark())
-    else {
-        return Ok(None);
-    };
+    let Some((first, last)) = records.first().zip(records.last()) else { return Ok(None) };
     let entries = discover::sorted_dir_entries(dir)?.into_iter();
     let names = Vec::from_iter(entries.filter_map(|(it, _)| it.file_name().into_string().ok()));
-    let mut forks = Vec::from_iter(names.iter().filter_map(|it| Some(Fork::parse(it)?.offset)));
-    forks.sort_unstable();
-    // If the durable mark's segment was started after data was lost, `mark.last_timestamp` is only
-    // an upper bound and not the timestamp of a real batch. It then cannot show that offsets were
-    // reassigned.
-    let may_follow_loss = forks.last() >= Some(&mark.next_offset)
-        || names.iter().any(|it| matches!(SegmentNote::parse(it), Some((_, SegmentNote::Damaged))));
-    for fork in forks.into_iter().filter(|fork| *fork < end_offset(last)) {
-        let reissued_us = match Some(fork) < durable.first_local_offset() {
-            true => (first.base_offset <= fork && (mark.position > 0 || !may_follow_loss))
-                .then_some(mark.last_timestamp),
-            false => timestamp_at(dir, durable, access, fork)?,
-        };
-        if reissued_us > Some(last.base_timestamp) {
-            return Ok(Some(fork));
-        }
-    }
-    let contradicts_mark = mark.position > 0
-        && end_offset(last) >= mark.next_offset
-        && last.base_timestamp < mark.last_timestamp;
-    Ok((contradicts_mark && !has_tears).then_some(0))
+    let mark = durable.mark();
+    let evidence = ReassignmentEvidence {
+        journaled_offsets: first.base_offset..end_offset(last),
+        last_journaled_timestamp: last.base_timestamp,
+        forks: names.iter().filter_map(|name| Some(Fork::parse(name)?.offset)).collect(),
+        mark,
+        first_local_offset: durable.first_local_offset().unwrap_or(0),
+        has_mark_segment: mark
+            .is_some_and(|mark| names.contains(&corelog_format::segment_file_name(mark.segment))),
+        has_damage_marker: names
+            .iter()
+            .any(|name| matches!(SegmentNote::parse(name), Some((_, SegmentNote::Damaged)))),
+        has_tear,
+    };
+    let look_up = |offsets| first_intact_timestamp(dir, durable, access, offsets);
+    let stored: Vec<_> = evidence.offsets_to_look_up().map(look_up).collect::<Result<_, _>>()?;
+    Ok(evidence.first_reassigned_offset(&stored))
 }
 
-/// The timestamp of the batch that holds `offset`, if a segment has it intact.
-fn timestamp_at(
+/// The timestamp of the first intact local batch that holds any of `offsets`.
+fn first_intact_timestamp(
     dir: &Path,
     durable: &DurableState,
     access: AccessOptions,
-    offset: u64,
+    offsets: Range<u64>,
 ) -> Result<Option<u64>, Failure> {
     let Some(partition) = discover::relist_partition(dir) else { return Ok(None) };
-    let mut segments = partition.segments.iter();
-    let Some(segment) = segments.rfind(|it| it.offset_in_name.is_some_and(|first| first <= offset))
-    else {
-        return Ok(None);
-    };
-    let expectations = durable_mark::segment_expectations(&partition, segment, durable);
-    let mut timestamp = None;
-    segment.open(access)?.retry_if_truncated(|source| {
-        let walked = walk_from(
-            source,
-            expectations,
-            BatchBoundary::segment_start(expectations),
-            &mut |event| match event {
-                WalkEvent::Batch { batch, .. } if batch.header().end_offset() > Some(offset) => {
-                    let header = batch.header();
-                    timestamp = (header.base_offset <= offset).then_some(header.base_timestamp);
+    let start = Some(offsets.start).max(durable.first_local_offset());
+    let first = partition.segments.iter().rposition(|it| it.offset_in_name <= start);
+    for segment in &partition.segments[first.unwrap_or(0)..] {
+        let expectations = durable_mark::segment_expectations(&partition, segment, durable);
+        let mut found = None;
+        segment.open(access)?.retry_if_truncated(|source| {
+            let start = BatchBoundary::segment_start(expectations);
+            let walked = walk_from(source, expectations, start, &mut |event| match event {
+                WalkEvent::Batch { batch, .. }
+                    if batch.header().end_offset() > Some(offsets.start) =>
+                {
+                    found = Some(*batch.header());
                     Ok(Flow::Stop)
                 }
                 _ => Ok(Flow::Continue),
-            },
-        );
-        walked.map(drop)
-    })?;
-    Ok(timestamp)
+            });
+            walked.map(drop)
+        })?;
+        if let Some(header) = found {
+            return Ok((header.base_offset < offsets.end).then_some(header.base_timestamp));
+        }
+    }
+    Ok(None)
 }

@@ -1,20 +1,20 @@
 //! Finds journaled batches whose offsets the log has issued again, which happens after an accepted
 //! loss or a truncation.
-//!
-//! Within one history of a log, timestamps ascend with offsets. A journal therefore belongs to a
-//! former history if the log has a batch that is at or before one of the journal's offsets but
-//! newer than all journaled batches.
 
+use std::ops::Range;
 use std::rc::Rc;
 
-use corelog_io::{File, IoError, Platform, found, sort};
+use corelog_format::{BatchHeader, IndexEntry, ReassignmentEvidence};
+use corelog_io::task::boxed;
+use corelog_io::{File, IoError, Platform, found};
 
 use super::DirSurvey;
 use crate::dir::DirReader;
 use crate::dir::manifest::ManifestBounds;
-use crate::journal::backlog::BacklogEntry;
 use crate::recover::plan::RecoveryContext;
 use crate::resources::scheduler::close_if_last_reference;
+use crate::segment::audit::{SegmentAudit, SegmentExtent};
+use crate::segment::index::SparseIndex;
 use crate::segment::scanner::find_batch_with_last_offset;
 
 impl DirSurvey {
@@ -42,72 +42,77 @@ impl DirSurvey {
         &RecoveryContext { journaled, config, .. }: &RecoveryContext<'_>,
     ) -> Result<Option<usize>, IoError> {
         let Some((first, last)) = journaled.first().zip(journaled.last()) else { return Ok(None) };
-        let mut forks = Vec::from_iter(self.dir_metadata.forks.iter().map(|fork| fork.offset));
-        sort::ascending(&mut forks);
-        for fork in forks.into_iter().filter(|fork| *fork < last.end_offset()) {
-            let reissued_us = match self.timestamp_at(dir, fork, config.index_step).await? {
-                None if first.base_offset <= fork => {
-                    self.last_durable_timestamp_if_offset_removed(fork)
-                }
-                stored => stored,
-            };
-            if reissued_us > Some(last.base_timestamp) {
-                return Ok(journaled.iter().position(|entry| entry.end_offset() > fork));
-            }
+        let mark = self.durable_mark();
+        let evidence = ReassignmentEvidence {
+            journaled_offsets: first.base_offset..last.end_offset(),
+            last_journaled_timestamp: last.base_timestamp,
+            forks: self.dir_metadata.forks.iter().map(|fork| fork.offset).collect(),
+            mark,
+            first_local_offset: self.bounds.map_or(0, |bounds| bounds.local_start_offset),
+            has_mark_segment: mark
+                .is_some_and(|mark| self.segment_first_offsets.contains(&mark.segment)),
+            has_damage_marker: !self.dir_metadata.damage_marker_offsets.is_empty(),
+            has_tear: !self.dir_metadata.tears.is_empty(),
+        };
+        let mut stored = Vec::new();
+        for offsets in evidence.offsets_to_look_up() {
+            stored.push(self.first_intact_timestamp(dir, offsets, config.index_step).await?);
         }
-        Ok(self.contradicts_durable_mark(last).then_some(0))
+        let reassigned = evidence.first_reassigned_offset(&stored);
+        Ok(reassigned.and_then(|offset| journaled.iter().position(|it| it.end_offset() > offset)))
     }
 
-    /// The timestamp of the batch that holds `offset`, if a local segment has it intact.
-    async fn timestamp_at<P: Platform>(
+    /// The timestamp of the first intact local batch that holds any of `offsets`.
+    async fn first_intact_timestamp<P: Platform>(
         &self,
         dir: &DirReader<'_, P>,
-        offset: u64,
+        offsets: Range<u64>,
         index_step: u64,
     ) -> Result<Option<u64>, IoError> {
-        let Some(&segment) = self.segment_first_offsets.iter().rfind(|base| **base <= offset)
-        else {
-            return Ok(None);
-        };
-        let hint = dir.load_index(segment, index_step).await.entry_at_or_below_offset(offset);
-        let Some(file) = found(dir.open(&self.file_name(segment)).await)? else { return Ok(None) };
-        let len = file.len().await?;
-        let file = Rc::new(file);
-        let reached = find_batch_with_last_offset(
-            &file,
-            len,
-            dir.location.partition_id,
-            segment..offset + 1,
-            hint,
-        )
-        .await?;
-        close_if_last_reference(Some(file)).await?;
-        Ok(reached.map(|reached| reached.batch.base_timestamp))
+        let segments = &self.segment_first_offsets;
+        let first = segments.iter().rposition(|base| *base <= offsets.start).unwrap_or(0);
+        let ends = segments.iter().copied().chain([u64::MAX]).skip(first + 1);
+        let extents = segments[first..].iter().copied().zip(ends);
+        for (segment, end) in extents.take_while(|(base, _)| *base < offsets.end) {
+            let offset = offsets.start.max(segment);
+            let index = dir.load_index(segment, index_step).await;
+            let Some(file) = found(dir.open(&self.file_name(segment)).await)? else { continue };
+            let file = Rc::new(file);
+            let partition_id = dir.location.partition_id;
+            let batch =
+                first_intact_batch(&file, partition_id, segment..end, offset, &index).await?;
+            close_if_last_reference(Some(file)).await?;
+            if let Some(batch) = batch {
+                return Ok((batch.base_offset < offsets.end).then_some(batch.base_timestamp));
+            }
+        }
+        Ok(None)
     }
+}
 
-    /// The timestamp of the last durable batch, if the batch at `offset` was evicted or trimmed.
-    fn last_durable_timestamp_if_offset_removed(&self, offset: u64) -> Option<u64> {
-        let ManifestBounds { local_start_offset: local_start, durable_mark: mark, .. } =
-            self.bounds?;
-        // If the segment was started after a loss, the timestamp in its mark is only an upper
-        // bound.
-        let may_follow_loss = !self.dir_metadata.damage_marker_offsets.is_empty()
-            || !self.segment_first_offsets.contains(&mark.segment)
-            || self.dir_metadata.forks.iter().any(|fork| fork.offset >= mark.next_offset);
-        (offset < local_start && (mark.position > 0 || !may_follow_loss))
-            .then_some(mark.last_timestamp)
+/// Returns the batch that holds `offset` in the file with the offsets `segment`, or else the next intact one.
+async fn first_intact_batch<F: File>(
+    file: &Rc<F>,
+    partition_id: u32,
+    segment: Range<u64>,
+    offset: u64,
+    index: &SparseIndex,
+) -> Result<Option<BatchHeader>, IoError> {
+    let len = file.len().await?;
+    let find = |offset: u64, hint| {
+        boxed(find_batch_with_last_offset(file, len, partition_id, segment.start..offset + 1, hint))
+    };
+    if let Some(reached) = find(offset, index.entry_at_or_below_offset(offset)).await? {
+        return Ok(Some(reached.batch));
     }
-
-    /// Whether the journal's `last` batch reaches the durable mark but is older than the batch at
-    /// the mark, which means that its offsets were assigned again. This also detects a restored
-    /// backup, which has no record of the fork in its history. Returns false if a torn journal
-    /// write is recorded, because that can leave such a batch too.
-    fn contradicts_durable_mark(&self, last: &BacklogEntry) -> bool {
-        self.dir_metadata.tears.is_empty()
-            && self.durable_mark().is_some_and(|mark| {
-                mark.position > 0
-                    && last.end_offset() >= mark.next_offset
-                    && last.base_timestamp < mark.last_timestamp
-            })
-    }
+    // After a lost header, the audit needs the index or the end offset to confirm the next batch.
+    let extent = SegmentExtent { offsets: segment.clone(), bytes: len };
+    let hints = index.entries().to_vec();
+    let audit =
+        SegmentAudit::of_file(&**file, partition_id, extent, hints, &|_| boxed(async { Ok(()) }));
+    let runs = boxed(audit).await?.runs;
+    let Some(run) = runs.iter().find(|run| run.offsets.end > offset) else { return Ok(None) };
+    let base_offset = run.offsets.start;
+    let hint = IndexEntry { base_offset, base_timestamp: 0, position: run.positions.start };
+    Ok(find(offset.max(base_offset), Some(hint)).await?.map(|reached| reached.batch))
 }

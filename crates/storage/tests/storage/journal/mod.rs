@@ -7,6 +7,7 @@ mod exactly_once;
 mod faults;
 mod growth;
 mod polls;
+mod reassigned_offsets;
 mod snapshots;
 mod test_shard;
 mod write_paths;
