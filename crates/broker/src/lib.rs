@@ -23,7 +23,6 @@
 #![forbid(unsafe_code)]
 
 mod backup;
-mod boxed;
 mod broker;
 mod clients;
 mod cluster;

@@ -47,6 +47,7 @@ pub use crate::lifecycle::tier::take_over::{OnDivergence, take_over};
 pub use crate::lifecycle::tier::worker::TierStatus;
 pub use crate::lifecycle::tier::worker::catalog_conflict::CatalogConflict;
 pub use corelog_io::store;
+pub use corelog_io::task::boxed;
 pub use corelog_storage::TierStats;
 
 // Repair.

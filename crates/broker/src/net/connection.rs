@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_lite::future::or;
 
-use crate::boxed::boxed;
+use corelog::internal::boxed;
+
 use crate::limits::{
     BudgetPermit, CloseReason, ConnectionActivity, ConnectionPhase, PollMemoryReservation,
     UNBUDGETED_BODY_BYTES_MAX,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog::error::{AppendError, PollError, storage};
+use corelog::internal::boxed;
 use corelog::internal::format::{Identifier, Partitioning, PollingKind, PollingStrategy};
 use corelog::internal::{GroupId, GroupPollError, Member};
 
@@ -13,7 +14,6 @@ use super::access::AccessPermit;
 use super::auto_commit::UnconfirmedCommit;
 use super::cluster::{self, ConsumerOffsetReplicationGuard};
 use super::{HandlerResult, ShardServer, offsets};
-use crate::boxed::boxed;
 use crate::log::events;
 use crate::scrape::{TopicKey, Traffic};
 use crate::session::Session;

@@ -36,7 +36,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::boxed::boxed;
 use crate::deduplication::WriteFingerprint;
 use crate::health::ConsumerNames;
 use crate::limits::{ConnectionTracker, FrameMemory, MemoryBudget};
@@ -50,6 +49,7 @@ use crate::wire::operation::{Command, Operation, Query, is_replicated_operation_
 use crate::wire::response::Response;
 use crate::wire::status::{Failure, Status};
 use corelog::consumers::ConsumerKey;
+use corelog::internal::boxed;
 use corelog::internal::format::checksum::xxh3;
 use corelog::internal::format::{Identifier, Partitioning};
 use corelog::internal::{Groups, Resolved, Router, TopicInfo};
