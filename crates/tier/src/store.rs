@@ -7,7 +7,6 @@
 
 use std::fmt;
 use std::ops::Range;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -125,6 +124,7 @@ impl Supervisor {
         let slot = match transfer {
             RequestKindAndBytes::Upload(bytes @ UPLOAD_THROTTLING_THRESHOLD_BYTES..) => {
                 let Some(slot) = self.upload_window.reserve(bytes, QUEUE_TIMEOUT).await else {
+                    self.discard(work);
                     return reply(timeout_error());
                 };
                 Some(slot)
@@ -136,6 +136,7 @@ impl Supervisor {
             _ => &self.write_permits,
         };
         let Ok(_permit) = timeout(QUEUE_TIMEOUT, permits.acquire()).await else {
+            self.discard(work);
             return reply(timeout_error());
         };
         let mut work = self.workers.spawn(work);
@@ -155,6 +156,12 @@ impl Supervisor {
         }
         // Keep the permit, so that work which never ends cannot accumulate.
         let _ = work.await;
+    }
+
+    /// Drops work that has not started. It can own a file, and closing one on a hung mount must not
+    /// block the thread that times all requests.
+    fn discard(&self, work: impl Send + 'static) {
+        self.workers.spawn_blocking(move || drop(work));
     }
 }
 
