@@ -37,4 +37,4 @@ pub use error::{
     IoError, IoOp, THREAD_LIMIT_REMEDY, explain_spawn_error, found, is_out_of_files, replaced_error,
 };
 pub use platform::{Clock, Platform, Spawn};
-pub use prefetch::{prefetch, prefetch_back, prefetch_bytes};
+pub use prefetch::prefetch_bytes;

@@ -1,17 +1,9 @@
 //! CPU cache prefetch hints.
 
-use std::collections::VecDeque;
-
 const CACHE_LINE: usize = 64;
 
-/// Starts to load the `T` at `address` into the CPU's cache, without waiting. Any address is safe,
-/// because it is never dereferenced.
-#[inline(always)]
-pub fn prefetch<T>(address: *const T) {
-    prefetch_bytes(address, size_of::<T>());
-}
-
-/// Like [`prefetch`], for `len` bytes.
+/// Starts to load `len` bytes at `address` into the CPU's cache, without waiting. Any address is
+/// safe, because it is never dereferenced.
 #[inline(always)]
 pub fn prefetch_bytes<T>(address: *const T, len: usize) {
     let first = address.cast::<i8>();
@@ -19,13 +11,6 @@ pub fn prefetch_bytes<T>(address: *const T, len: usize) {
         prefetch_line(first.wrapping_add(line * CACHE_LINE));
     }
     prefetch_line(first.wrapping_add(len.saturating_sub(1)));
-}
-
-/// Prefetches the slot after the last element of `queue`, which the next push usually fills.
-#[inline(always)]
-pub fn prefetch_back<T>(queue: &VecDeque<T>) {
-    let (front, back) = queue.as_slices();
-    prefetch(if back.is_empty() { front } else { back }.as_ptr_range().end);
 }
 
 #[inline(always)]

@@ -35,8 +35,6 @@ pub enum SmallBecause {
     SwitchedOff,
     /// The ring runtime's pool is not registered (RLIMIT_MEMLOCK, usually). It may still get huge pages.
     NotRegistered,
-    /// Never reported; see [`SmallBecause::NoMemory`].
-    OldKernel,
     /// The kernel found no free huge pages, or glommio has already pinned small ones, which
     /// [`crate::HugePageAlloc`] prevents.
     NoMemory,
