@@ -42,8 +42,8 @@
 //! offset, durably, whether or not they were processed. [`Topic::set_max_bytes`] and
 //! [`Topic::set_max_age`] delete the oldest segment files in the background.
 //!
-//! **An idle consumer holds retention**: the two limits delete nothing after the position of a
-//! [`Consumer`] that has committed, until it advances or is [deleted](Consumer::delete).
+//! **A consumer holds retention from its creation**: the two limits delete nothing that a
+//! [`Consumer`] has yet to commit, until it is [deleted](Consumer::delete).
 //!
 //! # The lower layer
 //!

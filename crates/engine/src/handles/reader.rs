@@ -30,7 +30,7 @@ use crate::{Error, Poll, Result};
 /// the deletion of the topic, it ends.
 ///
 /// A reader of several partitions keeps the order within each, but not among them;
-/// [`Record::partition`] tells them apart.
+/// [`Record::partition`] tells them apart. Partitions that lag take turns, eight at a time.
 ///
 /// It fetches one message at first, and more as it goes on, up to about 1 MiB at a time. A reader of
 /// one partition then fetches the next MiB while its messages are being taken. The readers of

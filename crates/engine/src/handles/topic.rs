@@ -263,7 +263,7 @@ impl Topic {
     /// already still returns those. The other messages keep their offsets.
     ///
     /// Disk space is freed a segment at a time, and all of it if no message is left. A trim works on a
-    /// full disk.
+    /// full disk. It costs two synced writes, and a new file if it leaves the log empty.
     ///
     /// # Errors
     /// The errors of [`Client::delete_before`](crate::Client::delete_before), such as `BeyondEnd` if
