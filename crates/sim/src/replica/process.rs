@@ -410,8 +410,7 @@ impl<'a> SimulatedProcess<'a> {
     /// Reads the whole log and checks it against the oracle. Returns false if an injected error
     /// prevented that.
     async fn verify_log_if_readable(&self, is_in_place: bool) -> CheckResult<bool> {
-        let bounds =
-            self.client.set_visible(PARTITION_ID, 0).await.map_err(|error| error.to_string())?;
+        let bounds = self.client.bounds(PARTITION_ID).await.map_err(|error| error.to_string())?;
         let mut next = bounds.start;
         let mut seen = Vec::new();
         while next < bounds.end {

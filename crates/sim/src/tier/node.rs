@@ -141,8 +141,7 @@ impl<'a> Node<'a> {
 
     /// Returns the log's bounds, after checking them against `expected`.
     async fn verified_bounds(&self) -> CheckResult<Bounds> {
-        // This call changes nothing in a log that is not a replica.
-        let bounds = self.client.set_visible(PARTITION_ID, 0).await;
+        let bounds = self.client.bounds(PARTITION_ID).await;
         let bounds = bounds.map_err(|error| error.to_string())?;
         let start = bounds.start;
         let end = bounds.end;
