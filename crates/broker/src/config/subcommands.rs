@@ -218,7 +218,8 @@ impl ClusterCommand {
             }
             ClusterCommand::ResetPassword => {
                 let new = password.ok_or(format!(
-                    "it needs the new password in {PASSWORD_VARIABLE} or --root-password-file"
+                    "cluster reset-password needs the new password in {PASSWORD_VARIABLE} or \
+                     --root-password-file"
                 ))?;
                 let hash = Hasher::default().hash(new.bytes()).map_err(|it| it.to_string())?;
                 Action::Amend(hash.into_bytes())
