@@ -15,8 +15,8 @@ use crate::commands::topic_args::TopicArgs;
 /// Printed data has been written but may not be durable yet. Several partitions are read in turn,
 /// and those that are created later are followed from their start. Batches that are read from a
 /// journal are labelled "journal". Filters do not move the start: to apply --offset or --time to
-/// stored messages, add --from start. The command ends when every partition has passed the end of
-/// such a range.
+/// stored messages, add --from start. The command ends when every existing partition has passed the
+/// end of such a range.
 ///
 /// Example: corelog-dump follow --messages --payload text --from 1200 streams/0/topics/0/partitions/0
 #[derive(Debug, Args)]
