@@ -10,12 +10,6 @@ use crate::args::DurationArg;
 /// The prefix of a condition that tests the second result's value instead of the change.
 const ABSOLUTE_LIMIT_PREFIX: &str = "value:";
 
-/// Keys of schema 1 that conditions may still use, each with the key of the same figure.
-const RENAMED_KEYS: [(&str, &str); 2] = [
-    ("append.with_sync.mb_per_s", "append.mb_per_s"),
-    ("append.summary.with_sync.share", "ratio.append"),
-];
-
 /// A `--fail-if` condition on a metric's change, such as `append.mb_per_s<-5%`, or on its value.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct FailIfCondition {
@@ -103,11 +97,7 @@ impl FromStr for FailIfCondition {
         };
         Ok(FailIfCondition {
             expression: text.to_owned(),
-            metric_key: RENAMED_KEYS
-                .iter()
-                .find(|it| it.0 == key)
-                .map_or(key, |it| it.1)
-                .to_owned(),
+            metric_key: key.to_owned(),
             operator,
             limit: limit_value,
             is_time,

@@ -24,9 +24,8 @@ fn results_of_schema_1_are_compared_by_their_rate_with_the_final_sync() {
             compared["rows"].as_array().unwrap().iter().find(|row| row["key"] == key).unwrap();
         assert!(row["a"] == a && row["b"] == b, "{row}");
     }
-    for key in ["append.mb_per_s", "append.with_sync.mb_per_s"] {
-        run_bench(&dir, &format!("compare new old --fail-if value:{key}<451"), 1);
-    }
+    run_bench(&dir, "compare new old --fail-if value:append.mb_per_s<451", 1);
+    run_bench(&dir, "compare new old --fail-if append.with_sync.mb_per_s<-5%", 2);
 
     // The oldest results have only the burst.
     let mut oldest: Value = serde_json::from_str(old).unwrap();
