@@ -150,10 +150,11 @@ pub(crate) fn inject_recovery_faults(world: &World, rng: &mut Rng) {
         world.sim.disk().inject(fault.over(at..at + 1).for_ever());
         return;
     }
-    world.log_event("a read of a log will fail");
+    world.log_event("some reads of a log will fail");
     world.injected_faults.borrow_mut().record_error(IoOp::Read, errno::EIO);
     let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(".log");
-    world.sim.disk().inject(fault.from_nth(rng.between(1, 4)));
+    // Recovery reports unreadable bytes only if a second read fails too.
+    world.sim.disk().inject(fault.from_nth(rng.between(1, 4)).times(rng.between(1, 3)));
 }
 
 /// Lifts all injected faults and resource limits.
