@@ -1,9 +1,6 @@
 //! Runs `corelog-kill` as a user would, with real processes on a real file system. The campaigns
 //! run in parallel, because a round mostly waits for the device.
 
-use std::path::Path;
-use std::process::Command;
-
 use crate::{parse_summary_count, run_harness};
 
 /// The number of rounds per campaign. Fewer would not reach every kind of kill point.

@@ -1,7 +1,6 @@
 //! Runs a fixed sample of the bit-rot and misplaced-file cases. `scripts/rot.sh` runs more.
 
 use std::path::Path;
-use std::process::Command;
 
 use corelog_crash::rot::{Campaign, FaultCase, ReferenceDir, WriterExit};
 use corelog_testkit::sample_or_full_size;

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog::{BatchBuilder, Client, Engine, EngineBuilder, Message, PartitionId, TopicConfig};
 use corelog_crash::checker::small_engine_builder;
-use corelog_crash::runtime;
 
 use super::subscriber;
 

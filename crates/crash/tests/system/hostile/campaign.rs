@@ -1,9 +1,5 @@
 //! Runs short `corelog-hostile` campaigns, as a user would.
 
-use std::process::Command;
-
-use crate::mounted_disk::temp_dir;
-
 #[test]
 fn random_disk_faults_lose_no_acknowledged_data_and_traffic_resumes() {
     check_disk_fault_campaign("glommio");

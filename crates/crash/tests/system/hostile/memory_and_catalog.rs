@@ -8,7 +8,7 @@ use corelog::error::AppendError;
 use corelog::{Ack, Client, Limits, PartitionId, TopicConfig};
 use corelog_crash::batch_generator::{BatchGenerator, BatchKey};
 use corelog_crash::checker::small_limits;
-use corelog_crash::hostile::{AffectedOccurrences, FaultResponse, FileRole, Op, Rule};
+use corelog_crash::hostile::{AffectedOccurrences, FileRole, Op};
 
 use super::support::{RunningEngine, builder, create_topics};
 use crate::mounted_disk::{fail, hang, mount_disk};

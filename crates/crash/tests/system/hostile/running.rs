@@ -9,14 +9,12 @@ use corelog::error::{AppendError, storage};
 use corelog::{Ack, BatchBuilder, Limits, Message, PartitionId, TopicConfig};
 use corelog_crash::batch_generator::{BatchGenerator, BatchKey};
 use corelog_crash::hostile::AffectedOccurrences::{From, Nth};
-use corelog_crash::hostile::{
-    AffectedOccurrences, FaultResponse, FileRole, Op, Rule, TrafficCounts,
-};
+use corelog_crash::hostile::{FaultResponse, FileRole, Op, Rule, TrafficCounts};
 use corelog_testkit::wait::{WAIT_TIMEOUT, until};
 use libc::{EAGAIN, EDQUOT, EINTR, EIO, EMFILE, ENOSPC, EROFS};
 
 use super::support::{
-    FSYNC_TOPIC, NO_FSYNC_TOPIC, RunningEngine, builder, create_topics, untriggered_fault_rules,
+    NO_FSYNC_TOPIC, RunningEngine, builder, create_topics, untriggered_fault_rules,
 };
 use crate::mounted_disk::{fail, hang, mount_disk};
 
@@ -90,7 +88,8 @@ fn inject_and_await_effects(
     let seen = |id: PartitionId, new: &TrafficCounts| match expected_effect(effect, id) {
         Unaffected => new.shows_progress(6),
         AppendsRejected => new.refused >= 3 && new.polls >= 3,
-        Poisoned => new.poisoned >= 1,
+        // This happens once, and possibly before the counting of `new` begins.
+        Poisoned => running.traffic.counts().iter().any(|it| it.0 == id && it.1.poisoned >= 1),
         PollErrors => new.poll_errors >= 2 && new.acked.iter().all(|acked| *acked >= 3),
         Blocked => true,
     };

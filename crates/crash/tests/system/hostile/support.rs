@@ -1,14 +1,12 @@
 //! An engine with running traffic, and checks of the data that it kept.
 
-use std::sync::Arc;
-
-use corelog::{Client, Engine, Limits, PartitionId};
+use corelog::{Client, Engine, PartitionId};
 use corelog_crash::checker::check_partition;
 use corelog_crash::history::{Crash, History};
 use corelog_crash::hostile::{FuseDisk, Rule, Traffic, TrafficCounts, empty_histories};
-use corelog_testkit::wait::{WAIT_TIMEOUT, poll_with_timeout};
+use corelog_testkit::wait::WAIT_TIMEOUT;
 
-pub(crate) use corelog_crash::hostile::{FSYNC_TOPIC, NO_FSYNC_TOPIC, builder};
+pub(crate) use corelog_crash::hostile::{NO_FSYNC_TOPIC, builder};
 
 /// Creates both topics with the smallest segment size.
 pub(crate) fn create_topics(client: &Client) {
