@@ -30,10 +30,12 @@ pub struct Rounds {
 
 impl Rounds {
     /// Counts from 0 until a limit is reached. Without limits, there are `default_count` rounds.
+    /// A time limit allows at least one.
     pub fn numbers(&self, default_count: u64) -> impl Iterator<Item = u64> + use<> {
         let deadline = self.minutes.map(|minutes| Instant::now() + duration_of_minutes(minutes));
         let count = self.rounds.unwrap_or(deadline.map_or(default_count, |_| u64::MAX));
-        (0..count).take_while(move |_| deadline.is_none_or(|deadline| Instant::now() < deadline))
+        let has_time = move || deadline.is_none_or(|deadline| Instant::now() < deadline);
+        (0..count).take_while(move |number| *number == 0 || has_time())
     }
 }
 

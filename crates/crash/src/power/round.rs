@@ -138,10 +138,12 @@ impl Harness {
             }
             Err(failure) => return Err(self.save_failure(failure, &check, &image, &cuts)),
         };
-        let check_stats =
-            output.non_ledger_lines.iter().find_map(|it| serde_json::from_str(it).ok());
-        let check_stats: CheckStats = check_stats
-            .ok_or_else(|| Failure::Violation(format!("seed {seed}: the check gave no verdict")))?;
+        let mut lines = output.non_ledger_lines.iter();
+        let Some(check_stats) = lines.find_map(|it| serde_json::from_str::<CheckStats>(it).ok())
+        else {
+            let failure = Failure::Violation(format!("seed {seed}: the check gave no verdict"));
+            return Err(self.save_failure(failure, &check, &image, &cuts));
+        };
         stats.images_checked += 1;
         stats.power_cuts_during_recovery += u64::from(nested);
         stats.unflushed_writes +=

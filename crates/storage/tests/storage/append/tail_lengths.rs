@@ -53,14 +53,11 @@ fn durable_bytes_survive_a_torn_rewrite_of_their_block() {
             let mut model = LogModel::default();
             let log = sim.run(async {
                 let log = open(sim.platform(), config.clone()).await;
-                model
-                    .append_batches(
-                        &log,
-                        0..rng.between(1, 4),
-                        &[rng.below(1_200) as usize],
-                        Ack::Durable,
-                    )
-                    .await;
+                for tag in 0..rng.between(1, 4) {
+                    model
+                        .append(&log, batch(tag, &[rng.below(1_200) as usize]), Ack::Durable)
+                        .await;
+                }
                 log
             });
             let end = *batch_positions(&model).last().unwrap();
