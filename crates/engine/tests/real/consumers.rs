@@ -121,15 +121,12 @@ fn a_long_poll_is_woken_by_an_append_and_does_not_delay_closing() {
     append_tagged_batch(&client, PARTITION, 1, 10);
     assert_eq!(waiting.join().expect("it was answered"), 1);
 
-    let waiter = client.clone();
-    let waiting = thread::spawn(move || {
-        let poll = Poll::offset(1).max_wait(Duration::from_secs(3_600));
-        waiter.poll(PARTITION, poll).wait().map(|records| records.messages())
-    });
+    // Another thread's poll would count as in flight before it has reached the mailbox.
+    let waiting = client.poll(PARTITION, Poll::offset(1).max_wait(Duration::from_secs(3_600)));
     until("the poll waits", polls, |polls| *polls == 1);
     engine.close_blocking().expect("nothing is wrong");
     // The poll ends normally with no messages, instead of failing when the shard stops.
-    assert_eq!(waiting.join().expect("it was answered").expect("it is served"), 0);
+    assert_eq!(waiting.wait().expect("it is served").messages(), 0);
 }
 
 #[test]
