@@ -4,7 +4,8 @@ use clap::{Arg, Command};
 pub use clap_complete::Shell;
 
 /// Returns the script with which `shell` completes the commands and options of `program`,
-/// including hidden ones, and the possible values of their arguments. The program must have the command `man`.
+/// including hidden ones, and the possible values of their arguments. The program must have the
+/// command `man`.
 pub fn script(program: Command, shell: Shell) -> String {
     let pages = command_names_of(&program);
     let mut program = program.mut_subcommand("man", |man| name_only(&man).subcommands(pages));
@@ -18,8 +19,12 @@ pub fn script(program: Command, shell: Shell) -> String {
     let mut script =
         String::from_utf8_lossy(&script).replace(&format!(" {alias}\n"), &format!(" {name}\n"));
     if shell == Shell::Fish {
-        // The generator for fish omits positional arguments, but defines these two functions.
         let prefix = format!("__fish_{}", name.replace('-', "_"));
+        // This line fails, and so disables all completions, if the program's last option has no value yet.
+        let parse = format!("argparse -s ({prefix}_global_optspecs) -- $cmd");
+        let retry = format!("{parse} 2>/dev/null\n    or {parse} value 2>/dev/null");
+        script = script.replace(&format!("{parse} 2>/dev/null"), &retry);
+        // The generator omits positional arguments, but defines these two functions.
         script += &fish_positionals(&name, &program, &format!("{prefix}_needs_command"));
         for command in program.get_subcommands() {
             let condition = format!("{prefix}_using_subcommand {}", command.get_name());
@@ -84,6 +89,7 @@ mod tests {
             (Shell::Bash, "--help fsync mixed"),
             (Shell::Zsh, "(ring epoll)"),
             (Shell::Zsh, r"::preset:((fsync\:"),
+            (Shell::Fish, "or argparse -s (__fish_a_b_global_optspecs) -- $cmd value"),
             (Shell::Fish, r#"-l runtime -r -f -a "ring\t"#),
             (Shell::Fish, r"using_subcommand run' -f -a '\'fsync\'' -d 'The disk\'s syncs'"),
             (Shell::Fish, r"index; and __fish_seen_subcommand_from show' -a '\'head\''"),
