@@ -36,9 +36,9 @@ pub(super) fn journal_proves_tail_synced(
     walked: &TailWalkResult,
 ) -> bool {
     let stop = walked.intact_end.next_offset;
-    let tail = walked.trailing_valid_batches();
+    let tail = walked.first_offset_of_trailing_valid_batches();
     let gap = first_range_that_bypassed_journal(journaled, stop).filter(|gap| gap.start == stop);
-    gap.zip(tail.first()).is_some_and(|(gap, first)| gap.contains(&first.first_offset))
+    gap.zip(tail).is_some_and(|(gap, first_offset)| gap.contains(&first_offset))
 }
 
 /// The journal's copies of the damaged batches, if batches that bypassed the journal follow them.

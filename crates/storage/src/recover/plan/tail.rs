@@ -369,9 +369,7 @@ impl TailPlanner<'_> {
     fn plan_rewrites_and_syncs(&mut self) -> u64 {
         let walked = self.tail_walk;
         let mut active_len = self.tail_walk.file_len;
-        let tail =
-            if walked.is_proven_synced() { walked.trailing_valid_batches() } else { Vec::new() };
-        for batches in walked.unsynced.iter().chain(&tail) {
+        for batches in &walked.unsynced {
             let is_active = batches.segment == walked.intact_end.segment;
             // Zeros after the last batch are truncated along with the rewrite. A damaged file keeps
             // its length, which is part of the evidence of the damage.
@@ -383,6 +381,9 @@ impl TailPlanner<'_> {
             self.steps.push(RecoveryStep::RewriteInPlace(batches.clone(), len));
         }
         let is_skipped = self.action == RecoveryAction::ContinueInNewSegment;
+        if is_skipped && self.context.disk_writability < DiskWritability::FullAndOverwritesFail {
+            self.plan_rewrites_after_damage();
+        }
         let is_unsynced = |segment: &u64| {
             self.survey.bounds.is_none() || (is_skipped && *segment >= walked.intact_end.segment)
         };
@@ -397,6 +398,22 @@ impl TailPlanner<'_> {
                 .map(RecoveryStep::SyncSegment),
         );
         active_len
+    }
+
+    /// Rewrites the valid batches after the damage, because they will be served as durable too.
+    fn plan_rewrites_after_damage(&mut self) {
+        let walked = self.tail_walk;
+        for batches in &walked.unsynced_after_stop {
+            let is_last = |file: LaterSegmentFile| {
+                file.segment == batches.segment
+                    && file.search_result.nonzero_data_end <= batches.positions.end
+            };
+            // Unless the damage is proven, trailing zeros may be a part of it.
+            let is_preallocated =
+                walked.is_proven_synced() && walked.files_from_stop_position().any(is_last);
+            let len = if is_preallocated { batches.positions.end } else { batches.file_len };
+            self.steps.push(RecoveryStep::RewriteInPlace(batches.clone(), len));
+        }
     }
 
     /// Gives the log its first manifest, or replaces a damaged one in place.

@@ -21,6 +21,7 @@ use corelog_format::{
 use corelog_io::task::boxed;
 use corelog_io::{BLOCK, File, IoError, align_down, align_up};
 
+use super::walk::UnsyncedBatches;
 use crate::config::SEGMENT_BYTES_MAX;
 use crate::dir::extract_range_from_blocks;
 use crate::dir::manifest::empty_segment_mark;
@@ -28,6 +29,9 @@ use crate::segment::scanner::{BatchWalker, Damage, ReadFault};
 
 /// Blocks searched at once: 1 MiB.
 const READ_AHEAD_BLOCKS: u64 = (1 << 20) / BLOCK as u64;
+
+/// The most sequences of valid batches in one file that are rewritten. Each costs two syncs.
+const UNSYNCED_RUNS_MAX: usize = 64;
 
 /// The end offset and last timestamp of some batches. Unreadable batches count with the highest
 /// offset that they could have. Their timestamps are estimated later, by the plan.
@@ -115,21 +119,24 @@ impl LaterSegmentFile {
 /// searched, because a sparse file of terabytes would take too long.
 const SEGMENT_FILE_BYTES_MAX: u64 = SEGMENT_BYTES_MAX + BATCH_BYTES_MAX;
 
-/// Searches a whole file.
+/// Searches a whole file. Also returns the valid batches after its first `synced_len` bytes.
 pub(super) async fn search_later_file<F: File>(
     file: F,
     partition: u32,
     segment: u64,
-) -> Result<LaterSegmentFile, IoError> {
+    synced_len: u64,
+) -> Result<(LaterSegmentFile, Vec<UnsyncedBatches>), IoError> {
     let len = file.len().await?;
     let start = empty_segment_mark(segment, 0);
-    let search = BatchSearch::new(Rc::new(file), partition, start, len.min(SEGMENT_FILE_BYTES_MAX));
-    let mut search_result = boxed(search.run(start)).await?;
+    let end = len.min(SEGMENT_FILE_BYTES_MAX);
+    let search = BatchSearch::new(Rc::new(file), partition, start, end, synced_len);
+    let (mut search_result, mut unsynced) = boxed(search.run(start)).await?;
     if len > SEGMENT_FILE_BYTES_MAX {
         search_result.assume_range_is_full_of_messages(start, len);
         search_result.nonzero_data_end = len;
+        unsynced.iter_mut().for_each(|batches| batches.file_len = len);
     }
-    Ok(LaterSegmentFile { segment, search_result })
+    Ok((LaterSegmentFile { segment, search_result }, unsynced))
 }
 
 /// The state of a search for valid batches in one file.
@@ -140,6 +147,8 @@ pub(super) struct BatchSearch<F: File> {
     /// exactly there.
     start: Mark,
     end_position: u64,
+    /// The bytes before this position are known to be synced.
+    synced_len: u64,
     /// The end of the last batch that certainly belongs to the log, as opposed to being embedded in
     /// a message's payload, and the highest offset known there.
     last_trusted_batch_end: Mark,
@@ -149,10 +158,17 @@ pub(super) struct BatchSearch<F: File> {
     /// The position of the first batch that could not be read to verify it, and so may be valid.
     first_unreadable_batch: Option<u64>,
     result: BatchSearchResult,
+    unsynced: Vec<UnsyncedBatches>,
 }
 
 impl<F: File> BatchSearch<F> {
-    pub(super) fn new(file: Rc<F>, partition_id: u32, start: Mark, end: u64) -> Self {
+    pub(super) fn new(
+        file: Rc<F>,
+        partition_id: u32,
+        start: Mark,
+        end: u64,
+        synced_len: u64,
+    ) -> Self {
         let budgets = std::array::repeat(SearchBudget::of_file(end - start.position));
         let partition_id = partition_id.into();
         let result = BatchSearchResult::default();
@@ -161,16 +177,22 @@ impl<F: File> BatchSearch<F> {
             partition_id,
             start,
             end_position: end,
+            synced_len,
             last_trusted_batch_end: start,
             plausible_and_implausible_candidate_budgets: budgets,
             first_unreadable_batch: None,
             result,
+            unsynced: Vec::new(),
         }
     }
 
     /// Searches the file. `known` is the last position whose offset is known. If some bytes cannot
-    /// be searched, the offsets that they could hold are counted from there.
-    pub(super) async fn run(mut self, known: Mark) -> Result<BatchSearchResult, IoError> {
+    /// be searched, the offsets that they could hold are counted from there. Also returns the valid
+    /// batches that may not be synced.
+    pub(super) async fn run(
+        mut self,
+        known: Mark,
+    ) -> Result<(BatchSearchResult, Vec<UnsyncedBatches>), IoError> {
         // `ahead` is the number of blocks to read beyond the current one.
         let mut at = self.start.position;
         let mut ahead = READ_AHEAD_BLOCKS;
@@ -205,7 +227,7 @@ impl<F: File> BatchSearch<F> {
             self.result.last_valid_run_start_position_and_offset = None;
             self.result.assume_range_is_full_of_messages(known, self.result.nonzero_data_end);
         }
-        Ok(self.result)
+        Ok((self.result, self.unsynced))
     }
 
     /// Searches a window that begins at position `at`. Returns the position of the next window.
@@ -249,7 +271,7 @@ impl<F: File> BatchSearch<F> {
         {
             return Ok(None);
         }
-        let run = self.verify_consecutive_batches(at).await?;
+        let (run, unsynced) = self.verify_consecutive_batches(at).await?;
         self.first_unreadable_batch = self.first_unreadable_batch.or(run.first_unreadable_position);
         let found = &mut self.result;
         let budget =
@@ -267,6 +289,7 @@ impl<F: File> BatchSearch<F> {
             self.last_trusted_batch_end.next_offset = next_offset.max(bound.next_offset);
         }
         found.raise_end_bound(bound);
+        self.unsynced.extend(unsynced.filter(|_| self.unsynced.len() < UNSYNCED_RUNS_MAX));
         found.last_valid_run_start_position_and_offset =
             run.newer_format.is_none().then_some((at, header.base_offset));
         (found.nonzero_data_end, found.valid_batches_end) =
@@ -275,12 +298,17 @@ impl<F: File> BatchSearch<F> {
     }
 
     /// Verifies consecutive batches from position `from`. Stops after a batch of a newer format.
-    async fn verify_consecutive_batches(&self, from: u64) -> Result<BatchSearchResult, IoError> {
+    /// Also returns those that may not be synced.
+    async fn verify_consecutive_batches(
+        &self,
+        from: u64,
+    ) -> Result<(BatchSearchResult, Option<UnsyncedBatches>), IoError> {
         let partition_id = Some(self.partition_id);
         let expect = Expect { partition_id, time_may_go_back: true, ..Expect::default() };
         let mut walker =
             BatchWalker::new(Rc::clone(&self.file), from, self.end_position, 0, expect, BLOCK);
         let mut run = BatchSearchResult::default();
+        let mut unsynced = None;
         while run.newer_format.is_none() {
             match walker.next().await {
                 Ok(Some(found)) => {
@@ -289,7 +317,18 @@ impl<F: File> BatchSearch<F> {
                         next_offset,
                         last_timestamp: found.header.base_timestamp,
                     });
+                    let position = found.position;
+                    let first_offset = found.header.base_offset;
                     run.valid_batches_end = walker.position();
+                    if position >= self.synced_len {
+                        let batches = unsynced.get_or_insert(UnsyncedBatches {
+                            segment: self.start.segment,
+                            first_offset,
+                            positions: position..position,
+                            file_len: self.end_position,
+                        });
+                        batches.positions.end = run.valid_batches_end;
+                    }
                 }
                 Err(ReadFault::Damage(Damage { position: at, why, .. }))
                     if let FormatErrorKind::NewerFormat { len, end_offset } = why.kind =>
@@ -305,7 +344,7 @@ impl<F: File> BatchSearch<F> {
                 Ok(None) | Err(ReadFault::Damage(_)) => break,
             }
         }
-        Ok(BatchSearchResult { bytes_read: walker.bytes_read, ..run })
+        Ok((BatchSearchResult { bytes_read: walker.bytes_read, ..run }, unsynced))
     }
 }
 

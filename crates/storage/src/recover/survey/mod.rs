@@ -301,6 +301,18 @@ impl DirSurvey {
         self.bounds.map(|bounds| bounds.durable_mark)
     }
 
+    /// The number of bytes that are known to be synced in a segment at or after the mark, or `None`
+    /// if all are. If the manifest is damaged, the last segment's sync may have failed. Segments
+    /// adopted from another server are assumed to be synced.
+    fn synced_len(&self, segment: u64) -> Option<u64> {
+        match self.durable_mark() {
+            Some(mark) => Some(if mark.segment == segment { mark.position } else { 0 }),
+            None => (self.is_manifest_damaged
+                && self.segment_first_offsets.last() == Some(&segment))
+            .then_some(0),
+        }
+    }
+
     /// Whether local files are lost, so that only the bucket can show which offsets were issued.
     pub(super) fn needs_log_end_from_bucket(&self, location: &Location) -> bool {
         self.dir_metadata.bucket_manifest_copy.is_none()

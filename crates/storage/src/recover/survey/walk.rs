@@ -61,6 +61,8 @@ pub(crate) struct TailWalkResult {
     pub(crate) kept_segments: Vec<u64>,
     /// The batches that are not known to be synced.
     pub(crate) unsynced: Vec<UnsyncedBatches>,
+    /// The valid batches after `intact_end` that are not known to be synced.
+    pub(crate) unsynced_after_stop: Vec<UnsyncedBatches>,
     pub(crate) batches_above_mark: u64,
     /// The result of searching the bytes after `end` in the same file.
     pub(crate) rest_of_file: BatchSearchResult,
@@ -122,10 +124,13 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
             boxed(walked.walk_segment(dir, config, survey, segment, locked)).await?;
         } else {
             let later = dir.open(&survey.file_name(segment)).await?;
-            walked.later_files.push(
-                boxed(batch_search::search_later_file(later, dir.location.partition_id, segment))
-                    .await?,
-            );
+            let partition_id = dir.location.partition_id;
+            let synced_len = survey.synced_len(segment).unwrap_or(u64::MAX);
+            let (later, unsynced) =
+                boxed(batch_search::search_later_file(later, partition_id, segment, synced_len))
+                    .await?;
+            walked.later_files.push(later);
+            walked.unsynced_after_stop.extend(unsynced);
         }
     }
     // A replica's cluster knows where the log ends, and so does a journal with later batches.
@@ -257,36 +262,22 @@ impl TailWalkResult {
             .chain(self.later_files.iter().copied())
     }
 
-    /// Returns the valid batches after `intact_end` that continue without a break to the end of the
-    /// last file.
-    pub(crate) fn trailing_valid_batches(&self) -> Vec<UnsyncedBatches> {
-        let mut tail = Vec::new();
+    /// Returns the first offset of the valid batches after `intact_end` that continue without a
+    /// break to the end of the last file.
+    pub(crate) fn first_offset_of_trailing_valid_batches(&self) -> Option<u64> {
+        let mut first_offset = None;
         let mut end = None;
         for file in self.files_from_stop_position() {
-            let BatchSearchResult {
-                last_valid_run_start_position_and_offset: last_run,
-                valid_batches_end: valid_end,
-                nonzero_data_end: used_end,
-                ..
-            } = file.search_result;
-            let run = last_run.filter(|_| used_end <= valid_end);
+            let found = file.search_result;
+            let run = found
+                .last_valid_run_start_position_and_offset
+                .filter(|_| found.nonzero_data_end <= found.valid_batches_end);
             let continues = end == Some(file.segment)
                 && (file.is_zero_filled() || run == Some((0, file.segment)));
-            if !continues {
-                tail.clear();
-            }
-            if let Some((position, first_offset)) = run {
-                let range = position..valid_end;
-                tail.push(UnsyncedBatches {
-                    segment: file.segment,
-                    first_offset,
-                    positions: range,
-                    file_len: valid_end,
-                });
-            }
+            first_offset = first_offset.filter(|_| continues).or(run.map(|(_, offset)| offset));
             end = Some(file.end_bound().next_offset);
         }
-        tail
+        first_offset
     }
 
     /// Whether valid batches with higher offsets are stored after the bytes at which the walk stopped.
@@ -338,11 +329,7 @@ impl TailWalkResult {
         self.index = dir.load_index(segment, config.index_step).await;
         let mark = survey.durable_mark().filter(|mark| mark.segment == segment);
         let durable_to = mark.map_or(0, |mark| mark.position);
-        // If the manifest is damaged, the last segment's sync may have failed. Segments adopted
-        // from another server are assumed to be synced.
-        let may_be_unsynced = survey.bounds.is_some()
-            || (survey.is_manifest_damaged
-                && survey.segment_first_offsets.last() == Some(&segment));
+        let may_be_unsynced = survey.synced_len(segment).is_some();
         let trusted = if may_be_unsynced && !canary::is_active(Canary::TrustedIndex) {
             durable_to
         } else {
@@ -506,9 +493,17 @@ impl TailWalkResult {
         let mark = survey
             .durable_mark()
             .filter(|mark| mark.segment == segment && mark.position > position);
-        let search =
-            BatchSearch::new(Rc::clone(file), partition_id, self.intact_end, self.file_len);
-        self.rest_of_file = boxed(search.run(mark.unwrap_or(self.intact_end))).await?;
+        let synced_len = survey.synced_len(segment).unwrap_or(u64::MAX);
+        let search = BatchSearch::new(
+            Rc::clone(file),
+            partition_id,
+            self.intact_end,
+            self.file_len,
+            synced_len,
+        );
+        let (rest_of_file, unsynced) = boxed(search.run(mark.unwrap_or(self.intact_end))).await?;
+        self.rest_of_file = rest_of_file;
+        self.unsynced_after_stop.splice(..0, unsynced);
         if is_end_lost && self.stop_reason == WalkStopReason::Damage {
             self.highest_possible_end =
                 boxed(self.end_of_damaged_last_batch(&**file, is_end_known_elsewhere)).await?;

@@ -91,3 +91,31 @@ fn appends_after_skipped_damage_survive_a_damaged_manifest_slot() {
         assert_reopened_log_serves(&sim, offset);
     }
 }
+
+/// A sync does not cover the writes of an earlier one that failed.
+#[test]
+fn batches_after_skipped_damage_survive_a_power_cut_although_their_sync_failed() {
+    for seed in 0..8 {
+        let sim = Sim::new(seed);
+        sim.run(async {
+            let log = open(sim.platform(), LogConfig::default()).await;
+            for number in 0..5 {
+                append_and_flush(&log, &batch(number, &[20_000]), Ack::Written).await;
+            }
+            fail_all(&sim, errno::EIO, IoOp::Sync, ".log");
+            log.close().await.unwrap_err();
+        });
+        sim.disk().process_kill(seed);
+        sim.disk().lift_all();
+        inject_bad_sector(&sim, 30_000);
+        inject_bad_sector(&sim, 70_000);
+        let before = sim.disk().contents(log_file(0)).unwrap();
+        sim.run(async { drop(open(sim.platform(), LogConfig::default()).await) });
+        sim.disk().power_cut(seed);
+        let after = sim.disk().contents(log_file(0)).unwrap();
+        for readable in [0, 2, 4] {
+            let bytes = readable * 20_304..(readable + 1) * 20_304;
+            assert!(after.get(bytes.clone()) == Some(&before[bytes]), "{seed}: batch {readable}");
+        }
+    }
+}
