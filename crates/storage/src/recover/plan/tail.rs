@@ -404,13 +404,15 @@ impl TailPlanner<'_> {
     fn plan_rewrites_after_damage(&mut self) {
         let walked = self.tail_walk;
         for batches in &walked.unsynced_after_stop {
-            let is_last = |file: LaterSegmentFile| {
-                file.segment == batches.segment
-                    && file.search_result.nonzero_data_end <= batches.positions.end
-            };
-            // Unless the damage is proven, trailing zeros may be a part of it.
-            let is_preallocated =
-                walked.is_proven_synced() && walked.files_from_stop_position().any(is_last);
+            let mut files = walked
+                .files_from_stop_position()
+                .filter(|file| file.segment >= batches.segment && !file.is_zero_filled());
+            let file = files.next().expect("the batches are in a searched file");
+            // Trailing zeros may be a part of the damage, unless it is known that no batch is missing.
+            let is_preallocated = file.search_result.nonzero_data_end <= batches.positions.end
+                && files.next().map_or(walked.is_proven_synced(), |next| {
+                    next.segment == file.end_bound().next_offset
+                });
             let len = if is_preallocated { batches.positions.end } else { batches.file_len };
             self.steps.push(RecoveryStep::RewriteInPlace(batches.clone(), len));
         }

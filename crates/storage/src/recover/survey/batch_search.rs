@@ -30,7 +30,7 @@ use crate::segment::scanner::{BatchWalker, Damage, ReadFault};
 /// Blocks searched at once: 1 MiB.
 const READ_AHEAD_BLOCKS: u64 = (1 << 20) / BLOCK as u64;
 
-/// The most sequences of valid batches in one file that are rewritten. Each costs two syncs.
+/// The number of a file's last sequences of valid batches that are rewritten. Each costs two syncs.
 const UNSYNCED_RUNS_MAX: usize = 64;
 
 /// The end offset and last timestamp of some batches. Unreadable batches count with the highest
@@ -289,7 +289,8 @@ impl<F: File> BatchSearch<F> {
             self.last_trusted_batch_end.next_offset = next_offset.max(bound.next_offset);
         }
         found.raise_end_bound(bound);
-        self.unsynced.extend(unsynced.filter(|_| self.unsynced.len() < UNSYNCED_RUNS_MAX));
+        self.unsynced.extend(unsynced);
+        self.unsynced.drain(..self.unsynced.len().saturating_sub(UNSYNCED_RUNS_MAX));
         found.last_valid_run_start_position_and_offset =
             run.newer_format.is_none().then_some((at, header.base_offset));
         (found.nonzero_data_end, found.valid_batches_end) =
