@@ -1,6 +1,5 @@
 //! Opens and closes partitions, directly or through shards, and reports the results to the oracle.
 
-use std::cell::Cell;
 use std::path::PathBuf;
 use std::rc::Rc;
 
@@ -35,19 +34,30 @@ pub(crate) struct Engine {
 }
 
 /// Marks a partition as being opened until the guard is dropped.
-struct OpenInProgressGuard<'a>(&'a Cell<bool>);
+struct OpenInProgressGuard<'a> {
+    world: &'a World,
+    partition: usize,
+}
 
 impl<'a> OpenInProgressGuard<'a> {
     fn begin(world: &'a World, partition: usize) -> Self {
-        let opening = &world.partitions[partition].is_opening;
-        opening.set(true);
-        OpenInProgressGuard(opening)
+        world.partitions[partition].is_opening.set(true);
+        OpenInProgressGuard { world, partition }
     }
 }
 
 impl Drop for OpenInProgressGuard<'_> {
     fn drop(&mut self) {
-        self.0.set(false);
+        let OpenInProgressGuard { world, partition } = *self;
+        world.partitions[partition].is_opening.set(false);
+        // An open that fails or is interrupted may already have replaced offsets that it could not read.
+        if !std::thread::panicking()
+            && world.handle(partition).is_none()
+            && world.faults().has_errors_for_op(IoOp::Read)
+        {
+            world.log_event(&format!("p{partition} open is unfinished, after read errors"));
+            world.oracle_mut(partition).allow_replacement_of_unreadable_offsets();
+        }
     }
 }
 

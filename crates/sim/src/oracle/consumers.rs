@@ -186,6 +186,14 @@ impl Oracle {
         attempt
     }
 
+    /// Records that an unfinished open may have replaced the offsets, because it could not read them.
+    pub(crate) fn allow_replacement_of_unreadable_offsets(&mut self) {
+        for history in self.consumers.histories.values_mut() {
+            history.updates.push(OffsetUpdate { value: OffsetValue::Unknown, at_us: u64::MAX });
+        }
+        self.raise_slowest_consumer_bound();
+    }
+
     /// Records that the attempt changed nothing.
     pub(crate) fn record_offset_update_refusal(&mut self, consumer: ConsumerKey, attempt: usize) {
         let history = self.consumers.history_mut(consumer);

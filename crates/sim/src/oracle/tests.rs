@@ -497,6 +497,20 @@ fn a_consumer_offset_unreadable_in_one_recovery_may_return_later_unless_overwrit
 }
 
 #[test]
+fn a_durable_consumer_offset_may_be_lost_in_an_unfinished_open_that_could_not_read_it() {
+    for was_unreadable in [false, true] {
+        let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+        store(&mut oracle, 1, true);
+        if was_unreadable {
+            oracle.allow_replacement_of_unreadable_offsets();
+        }
+        oracle.record_crash(Crash::PowerCut);
+        oracle.consumers.record_open(3, false, 1);
+        assert_eq!(verify_read(&mut oracle, None).is_ok(), was_unreadable);
+    }
+}
+
+#[test]
 fn the_oracle_accepts_a_stale_offset_read_while_its_consumer_group_is_being_deleted() {
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
     store(&mut oracle, 1, true);
