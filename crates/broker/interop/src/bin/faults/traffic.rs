@@ -31,7 +31,10 @@ pub async fn create_stream_and_topics(client: &IggyClient) -> Result<(), IggyErr
             options.consumer_offset_durability = Durability::Persisted;
         }
         client.create_topic(&id(STREAM), topic, &options).await?;
-        client.create_consumer_group(&id(STREAM), &id(topic), GROUP).await?;
+        // A group holds retention from its creation, so an idle one would keep messages from expiring.
+        if topic != TOPIC_PARTITION_PAIRS[SLOW_CONSUMER_PARTITION].0 {
+            client.create_consumer_group(&id(STREAM), &id(topic), GROUP).await?;
+        }
     }
     Ok(())
 }
