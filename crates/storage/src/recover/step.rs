@@ -5,14 +5,13 @@ use std::ops::Range;
 
 use corelog_format::Mark;
 use corelog_format::names;
-use corelog_format::tier::Fork;
 
 use super::survey::walk::UnsyncedBatches;
 use crate::dir::manifest::ManifestBounds;
 
 /// An intent file is an empty file that marks a change which may look complete but is not durable
-/// yet. The intent file itself need not be durable, because everything that is visible after a
-/// power cut is durable.
+/// yet. For that, the intent file need not be durable, because everything that is visible after a
+/// power cut is durable. It must be durable before a segment is removed whose absence it explains.
 ///
 /// This intent file covers a truncation or reset: the manifest, the directory, and the last
 /// segment's name and length.
@@ -46,7 +45,8 @@ pub(super) enum RecoveryStep {
     CreateDirectory,
     /// Creates an empty file.
     CreateEmptyFile(String),
-    RecordFork(Fork),
+    /// Creates an empty file durably, even if it exists since a directory sync that failed.
+    CreateMarker(String),
     /// Replaces a file atomically.
     ReplaceFile(&'static str, Vec<u8>),
     Rename(String, String),

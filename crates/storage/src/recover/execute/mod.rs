@@ -79,9 +79,7 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
             RecoveryStep::RecordDamage(offset) => {
                 boxed(dir.create_marker_file(&SegmentNote::Damaged.file_name(offset))).await?
             }
-            RecoveryStep::RecordFork(fork) => {
-                boxed(dir.create_marker_file(&fork.file_name())).await?
-            }
+            RecoveryStep::CreateMarker(name) => boxed(dir.create_marker_file(&name)).await?,
             RecoveryStep::QuarantineNonCrashDamage {
                 log_end_offset: offset,
                 byte_range: range,

@@ -154,10 +154,7 @@ fn truncation_steps(
 ) -> Vec<RecoveryStep> {
     let end = bounds.durable_mark;
     // The intent is durable first, because only it explains a hole above the lowered mark.
-    let mut steps = vec![
-        RecoveryStep::CreateEmptyFile(TRUNCATE_INTENT_FILE.to_owned()),
-        RecoveryStep::SyncDirectory,
-    ];
+    let mut steps = vec![RecoveryStep::CreateMarker(TRUNCATE_INTENT_FILE.to_owned())];
     steps.extend(
         (!canary::is_active(Canary::HighMark)).then_some(RecoveryStep::CommitManifest(bounds)),
     );
@@ -231,7 +228,10 @@ pub(in crate::recover) fn plan_pending_truncation_or_bucket_reconciliation(
             offset: remote.end(),
             epoch: bounds.durable_mark.last_timestamp.saturating_add(1),
         };
-        steps.extend([RecoveryStep::RecordFork(fork), RecoveryStep::CreateSegment(remote.end())]);
+        steps.extend([
+            RecoveryStep::CreateMarker(fork.file_name()),
+            RecoveryStep::CreateSegment(remote.end()),
+        ]);
     }
     bounds = bounds.with_start_offset(bounds.start_offset.max(remote.start));
     steps.push(RecoveryStep::CommitManifest(bounds));

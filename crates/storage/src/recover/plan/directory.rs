@@ -83,7 +83,7 @@ pub(in crate::recover) fn plan_directory_preparation(
         }
         Some(None) if survey.is_new_partition && records.forks.is_empty() => {
             records.forks.push(Fork { offset: 0, epoch: context.now_us });
-            steps.push(RecoveryStep::RecordFork(records.forks[0]));
+            steps.push(RecoveryStep::CreateMarker(records.forks[0].file_name()));
         }
         _ => {}
     }

@@ -57,6 +57,33 @@ fn a_truncation_that_is_interrupted_before_a_hole_is_not_reported_as_an_altered_
     }
 }
 
+/// The failed sync included the intent file's entry, so a later sync does not make it durable. Only
+/// that file explains why the mark's segment is missing while recovery creates it again.
+#[test]
+fn a_truncation_whose_first_directory_sync_fails_is_never_reported_as_an_altered_tail() {
+    for step in 1.. {
+        let mut is_done = false;
+        for seed in 0..8 {
+            let sim = Sim::new(seed);
+            sim.run(async {
+                let (log, _) = open_replica(&sim).await;
+                let plan = log.plan_cut(Cut::Truncate(0)).await.unwrap();
+                sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir));
+                fail_all(&sim, errno::EIO, IoOp::Remove, "cut.tmp");
+                log.cut(plan).await.map(drop).unwrap_err();
+            });
+            sim.disk().lift_all();
+            is_done = run_until_operation(&sim, step, open_replica(&sim)).is_some();
+            sim.disk().power_cut(seed);
+            let (_, report) = sim.run(open_replica(&sim));
+            assert_eq!((report.altered, report.damage), (None, vec![]), "{step}, seed {seed}");
+        }
+        if is_done {
+            return assert!(step > 10, "{step} operations");
+        }
+    }
+}
+
 /// The trim's failed directory sync included the new segment's entry, so a later sync by the roll
 /// cannot be trusted to make it durable.
 #[test]
