@@ -59,6 +59,8 @@ pub(crate) enum LoadedOffsets {
     Stored(Vec<OffsetEntry>),
     /// Offsets that were read from Iggy's offset files.
     ImportedFromIggy(Vec<OffsetEntry>),
+    /// Offsets that an earlier instance of the partition held, in place of a file that is not intact.
+    Inherited(Vec<OffsetEntry>),
     /// The offsets could not be read because of an I/O error.
     Unreadable(IoError),
     /// The file was written by a newer release.
@@ -69,8 +71,21 @@ pub(crate) enum LoadedOffsets {
 pub(crate) struct OffsetsLoad {
     pub(crate) offsets: LoadedOffsets,
     pub(crate) file: OffsetsFileState,
-    /// Whether the file is damaged, in which case consumers start again from the beginning.
+    /// Whether the file has no valid copy of the offsets.
     pub(crate) is_damaged: bool,
+}
+
+impl OffsetsLoad {
+    /// Uses the offsets that this process has `known`, if the file is damaged or partly unreadable.
+    pub(crate) fn or_inherit(self, known: Option<Vec<OffsetEntry>>) -> Self {
+        let is_incomplete = self.is_damaged || self.file.has_unreadable_part;
+        match (known, &self.offsets) {
+            (Some(entries), LoadedOffsets::Absent | LoadedOffsets::Stored(_)) if is_incomplete => {
+                OffsetsLoad { offsets: LoadedOffsets::Inherited(entries), ..self }
+            }
+            _ => self,
+        }
+    }
 }
 
 /// How a read treats an unreadable part of a file.

@@ -40,7 +40,7 @@ pub(crate) use store::{PartitionWithOffsets, StoresOffsets};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OffsetsReadiness {
     Ready,
-    /// They were lowered or imported, and must be stored before anything is appended.
+    /// They were lowered, imported or inherited, and must be stored before anything is appended.
     MustStore,
     Unreadable,
 }
@@ -252,7 +252,9 @@ impl OffsetsState {
                 (Vec::new(), false)
             }
             LoadedOffsets::Stored(entries) => (entries, self.lowering == Lowering::Begun),
-            LoadedOffsets::ImportedFromIggy(entries) => (entries, true),
+            LoadedOffsets::ImportedFromIggy(entries) | LoadedOffsets::Inherited(entries) => {
+                (entries, true)
+            }
             LoadedOffsets::Unreadable(error) | LoadedOffsets::NewerFormat(error) => {
                 self.read_failure =
                     Some(OffsetsReadFailure { error: Arc::new(error), is_retryable });

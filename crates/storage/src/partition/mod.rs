@@ -52,8 +52,8 @@ use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use corelog_format::Mark;
 use corelog_format::tier::RemoteManifest;
+use corelog_format::{Mark, OffsetEntry};
 use corelog_io::task::boxed;
 use corelog_io::{Clock, File, FileId, Platform};
 
@@ -64,6 +64,7 @@ use self::files::LogFiles;
 use self::hidden_segments::HiddenSegmentDeletion;
 use self::log_size::HiddenPrefix;
 use self::publish::Tiering;
+use self::reopen::Predecessor;
 use self::repair::Repairer;
 use self::retention::RetentionBlocker;
 use self::startup_offsets::{OffsetFacts, RestoreAction, StoreAction};
@@ -177,6 +178,8 @@ struct StateAfterRecovery<P: Platform> {
     timestamp_floor_us: u64,
     /// `Serving`, unless the journal or the directory is lost.
     condition: Condition,
+    /// See [`Predecessor::consumer_offsets`].
+    inherited_offsets: Option<Vec<OffsetEntry>>,
 }
 
 impl<P: Platform> StateAfterRecovery<P> {
@@ -188,6 +191,7 @@ impl<P: Platform> StateAfterRecovery<P> {
             journal_link: None,
             timestamp_floor_us: 0,
             condition: Condition::Serving,
+            inherited_offsets: None,
         }
     }
 }
@@ -218,17 +222,17 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         location: Location,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
-        boxed(Self::open_with_optional_journal(shared, None, location, config, None)).await
+        let predecessor = Predecessor::default();
+        boxed(Self::open_with_optional_journal(shared, None, location, config, predecessor)).await
     }
 
-    /// Opens the partition, with or without a journal. `synced` is how far an earlier, poisoned
-    /// instance of the partition had synced the segments.
+    /// Opens the partition, with or without a journal.
     async fn open_with_optional_journal(
         shared: Shared<P>,
         journal: Option<Journal<P>>,
         mut location: Location,
         config: LogConfig,
-        synced: Option<Mark>,
+        predecessor: Predecessor,
     ) -> Result<(Self, OpenReport), OpenError> {
         config.validate().map_err(OpenError::Config)?;
         if location.dir.ends_with(ACCEPT_LOSS)
@@ -238,11 +242,14 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
             return boxed(Self::open_lost(shared, location, config)).await;
         }
         let (partition, report) = if let Some(journal) = journal {
-            boxed(Self::recover_and_replay(shared, journal, location, config, synced)).await?
+            boxed(Self::recover_and_replay(shared, journal, location, config, predecessor)).await?
         } else {
             let (opened, mut report) =
-                boxed(recover(&shared, &location, &config, &[], synced)).await?;
-            let state = StateAfterRecovery::new(opened);
+                boxed(recover(&shared, &location, &config, &[], predecessor.synced_end)).await?;
+            let state = StateAfterRecovery {
+                inherited_offsets: predecessor.consumer_offsets,
+                ..StateAfterRecovery::new(opened)
+            };
             (
                 boxed(Self::finish_opening(shared, location, config, state, &mut report)).await,
                 report,
@@ -264,7 +271,9 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         );
         let listed = initial.opened.dir_metadata.consumer_offset_files;
         let OffsetsLoad { offsets, file, is_damaged } =
-            boxed(load_offsets(&shared, &location.dir, location.incarnation, listed)).await;
+            boxed(load_offsets(&shared, &location.dir, location.incarnation, listed))
+                .await
+                .or_inherit(initial.inherited_offsets.take());
         if is_damaged {
             report.damage.push(OpenDamage::ConsumerOffsets);
         }

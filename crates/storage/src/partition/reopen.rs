@@ -8,16 +8,26 @@
 
 use std::sync::Arc;
 
-use corelog_format::Mark;
+use corelog_format::{Mark, OffsetEntry};
 use corelog_io::Platform;
 use corelog_io::task::boxed;
 
 use super::Partition;
+use super::control::PartitionControl;
 use super::removal_detection::FilesInPlace;
 use crate::batch::AppendResponder;
 use crate::condition::Condition;
 use crate::error::{CloseError, Fault, OpenError, ReopenError};
 use crate::recover::OpenReport;
+
+/// What an earlier instance of the partition in this process knew, and its files may not show.
+#[derive(Default)]
+pub(super) struct Predecessor {
+    /// How far a poisoned instance had synced the segments.
+    pub(super) synced_end: Option<Mark>,
+    /// Its consumer offsets, if it knew them all.
+    pub(super) consumer_offsets: Option<Vec<OffsetEntry>>,
+}
 
 impl<P: Platform, A: AppendResponder> Partition<P, A> {
     /// Closes this poisoned partition, and opens a new instance in the same directory with the same
@@ -74,7 +84,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
     pub(super) async fn open_new_instance(
         &self,
         _: FilesInPlace,
-        synced: Option<Mark>,
+        synced_end: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
         let inner = &self.inner;
         let location = inner.view.location.as_ref().clone();
@@ -88,7 +98,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
             journal,
             location,
             config,
-            synced,
+            Predecessor { synced_end, consumer_offsets: inner.consumer_offset_entries() },
         ))
         .await?;
         let new = &partition.inner;

@@ -1,11 +1,11 @@
 //! Opens a partition that uses a journal: after recovery, its journaled batches are drained.
 
-use corelog_format::Mark;
 use corelog_format::tier::Fork;
 use corelog_io::task::boxed;
 use corelog_io::{IoError, Platform};
 
 use super::drain::{JournalLink, PendingReplay, drain};
+use super::reopen::Predecessor;
 use super::{Partition, StateAfterRecovery, recover};
 use crate::batch::{Ack, AppendResponder};
 use crate::canary::{self, Canary};
@@ -35,7 +35,15 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         location: Location,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
-        boxed(Self::open_with_optional_journal(shared, Some(journal), location, config, None)).await
+        let predecessor = Predecessor::default();
+        boxed(Self::open_with_optional_journal(
+            shared,
+            Some(journal),
+            location,
+            config,
+            predecessor,
+        ))
+        .await
     }
 
     /// Recovers the segments, and replays what `journal` holds for them.
@@ -44,15 +52,16 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         journal: Journal<P>,
         location: Location,
         config: LogConfig,
-        synced: Option<Mark>,
+        Predecessor { synced_end, consumer_offsets: inherited_offsets }: Predecessor,
     ) -> Result<(Self, OpenReport), OpenError> {
         let BatchesToReplay { mut entries, possible_loss: journal_error } =
             journal.batches_to_replay(location.incarnation);
         let (opened, mut report) =
-            boxed(recover(&shared, &location, &config, &entries, synced)).await?;
+            boxed(recover(&shared, &location, &config, &entries, synced_end)).await?;
         let condition =
             if journal_error.is_some() { Condition::JournalLost } else { Condition::Serving };
-        let start = StateAfterRecovery { condition, ..StateAfterRecovery::new(opened) };
+        let start =
+            StateAfterRecovery { condition, inherited_offsets, ..StateAfterRecovery::new(opened) };
         let partition = if entries.is_empty() {
             let start = StateAfterRecovery {
                 journal_link: Some(JournalLink::new(journal, location.incarnation, None)),
@@ -95,7 +104,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         journal: Journal<P>,
         location: Location,
         config: LogConfig,
-        StateAfterRecovery { mut opened, condition, .. }: StateAfterRecovery<P>,
+        StateAfterRecovery { mut opened, condition, inherited_offsets, .. }: StateAfterRecovery<P>,
         plan: ReplayPlan,
         report: &mut OpenReport,
     ) -> Result<Self, OpenError> {
@@ -170,6 +179,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
                 end_offset_after_replay: end,
                 timestamp_floor_us,
                 condition,
+                inherited_offsets: inherited_offsets.clone(),
             };
             let partition = boxed(Self::finish_opening(
                 shared.clone(),

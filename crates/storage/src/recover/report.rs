@@ -34,7 +34,8 @@ pub enum OpenDamage {
     /// Neither slot of the manifest is usable, or a tiered partition has no manifest. The log was
     /// recovered without its durable mark.
     Manifest,
-    /// Both copies of the stored consumer offsets are damaged. Consumers restart from the beginning.
+    /// Both copies of the stored consumer offsets are damaged. Consumers restart from the beginning,
+    /// unless the partition was reopened in a process that knew their offsets.
     ConsumerOffsets,
     /// Batches that were only in the journal are damaged or missing. Their offsets are not reused.
     JournaledBatches {

@@ -197,3 +197,30 @@ fn a_close_does_not_wait_for_offset_read_retries_and_observers_learn_of_failed_r
         assert_eq!(notices[4], "read, damaged: true");
     });
 }
+
+#[test]
+fn a_reopened_partition_keeps_the_offsets_that_it_cannot_read_again() {
+    // The second store goes to the second slot.
+    for unreadable_bytes in [0..8192, 4096..8192] {
+        let sim = Sim::new(1);
+        sim.run(async {
+            let log = log_with_messages(&sim, 10).await;
+            log.flush(Ack::Durable).await.unwrap();
+            for offset in [3, 7] {
+                log.store_offset(consumer(1), offset, Ack::Durable).await.unwrap();
+            }
+            sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
+            append(&log, &batch(10, &[10]), Ack::Durable);
+            log.flush(Ack::Durable).await.unwrap_err();
+
+            let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(OFFSETS_FILE);
+            sim.disk().inject(fault.over(unreadable_bytes.clone()).for_ever());
+            let (log, report) = log.reopen().await.unwrap();
+            assert!(!report.read_only, "{report:?}");
+            assert_eq!(stored_offset(&log, consumer(1)), Some(7), "{unreadable_bytes:?}");
+        });
+        sim.disk().lift_all();
+        sim.disk().power_cut(1);
+        assert_eq!(offset_after_reopening(&sim, consumer(1)), Some(7), "{unreadable_bytes:?}");
+    }
+}
