@@ -33,7 +33,8 @@ pub(crate) struct Engine {
     pub(crate) journals: Journals,
 }
 
-/// Marks a partition as being opened until the guard is dropped.
+/// Marks a partition as being opened until the guard is dropped. Tells the oracle what an open that
+/// has not finished by then may have lost.
 struct OpenInProgressGuard<'a> {
     world: &'a World,
     partition: usize,
@@ -53,7 +54,7 @@ impl Drop for OpenInProgressGuard<'_> {
         // An open that fails or is interrupted may already have replaced offsets that it could not read.
         if !std::thread::panicking()
             && world.handle(partition).is_none()
-            && world.faults().has_errors_for_op(IoOp::Read)
+            && world.faults().may_lose_consumer_offsets
         {
             world.log_event(&format!("p{partition} open is unfinished, after read errors"));
             world.oracle_mut(partition).allow_replacement_of_unreadable_offsets();
@@ -257,7 +258,11 @@ impl Engine {
         let part = &world.partitions[partition];
         // After damage, recovery truncates nothing, so a torn write in a later segment stays as a gap.
         for damage in &report.damage {
-            let OpenDamage::Corrupt { segment, position, .. } = *damage else { continue };
+            let (OpenDamage::Corrupt { segment, position, .. }
+            | OpenDamage::Unreadable { segment, position }) = *damage
+            else {
+                continue;
+            };
             let mut oracle = part.oracle.borrow_mut();
             let first = oracle.batch_at(segment, position).map_or(segment, |batch| batch.start);
             oracle.allow_unsynced_batch_loss_in(first..marks.appended());
@@ -270,7 +275,7 @@ impl Engine {
         // The consumer offsets file has two slots. Recovery treats one that it cannot read as
         // damaged, so after an injected read error it may recover other offsets than were last
         // stored.
-        let had_read_errors = world.faults().has_errors_for_op(IoOp::Read);
+        let had_read_errors = world.faults().may_lose_consumer_offsets;
         let checked = part.oracle.borrow_mut().record_open(
             marks,
             open_mode(world, partition, report, marks.appended()),
@@ -384,8 +389,8 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
             }
             // Each of these files stores its content in two slots. If injected errors make both
             // unreadable, recovery reports the file as damaged.
-            OpenDamage::Manifest | OpenDamage::ConsumerOffsets
-                if world.faults().has_errors_for_op(IoOp::Read) => {}
+            OpenDamage::Manifest if world.faults().has_errors_for_op(IoOp::Read) => {}
+            OpenDamage::ConsumerOffsets if world.faults().may_lose_consumer_offsets => {}
             // An earlier trim could not remove some of its segment files, and only the lost
             // manifest recorded that they were trimmed. Recovery takes them for part of the log,
             // and reports the removed ones as missing.

@@ -26,6 +26,8 @@ pub(crate) struct InjectedFaults {
     pub(crate) may_lack_buffers: bool,
     /// Reads of manifests were made to fail, so a recovery may replace one that is intact.
     pub(crate) may_lose_manifests: bool,
+    /// Reads of the consumer offsets were made to fail, so a recovery may replace intact ones.
+    pub(crate) may_lose_consumer_offsets: bool,
     /// The run has journals.
     has_journals: bool,
 }

@@ -199,6 +199,8 @@ fn fail_operations(world: &World, rng: &mut Rng) {
     world.injected_faults.borrow_mut().record_error(op, errno);
     world.injected_faults.borrow_mut().may_lose_manifests |=
         op == IoOp::Read && "/manifest".contains(file);
+    world.injected_faults.borrow_mut().may_lose_consumer_offsets |=
+        op == IoOp::Read && "/consumer_offsets".contains(file);
     world.sim.disk().inject(Fault::fail(errno).of(op).on(file).from_nth(nth).times(times));
 }
 

@@ -34,6 +34,9 @@ struct OffsetUpdate {
     at_us: u64,
 }
 
+/// An update with any value, which does not become durable as time passes.
+const UNKNOWN_UPDATE: OffsetUpdate = OffsetUpdate { value: OffsetValue::Unknown, at_us: u64::MAX };
+
 /// The values that one consumer's offset may have had since the partition was opened, oldest first.
 #[derive(Debug, Clone, Default)]
 struct OffsetHistory {
@@ -115,7 +118,7 @@ impl ConsumerOffsets {
                 }
             }
             if had_read_errors {
-                updates.push(OffsetUpdate { value: OffsetValue::Unknown, at_us: u64::MAX });
+                updates.push(UNKNOWN_UPDATE);
             }
             updates.dedup_by_key(|update| update.value);
             *history = OffsetHistory {
@@ -189,7 +192,7 @@ impl Oracle {
     /// Records that an unfinished open may have replaced the offsets, because it could not read them.
     pub(crate) fn allow_replacement_of_unreadable_offsets(&mut self) {
         for history in self.consumers.histories.values_mut() {
-            history.updates.push(OffsetUpdate { value: OffsetValue::Unknown, at_us: u64::MAX });
+            history.updates.push(UNKNOWN_UPDATE);
         }
         self.raise_slowest_consumer_bound();
     }
@@ -239,7 +242,7 @@ impl Oracle {
         let history = self.consumers.history_mut(consumer);
         history.is_group_deletion_pending = is_pending;
         history.is_unchanged_since_open = false;
-        history.updates.push(OffsetUpdate { value: OffsetValue::Unknown, at_us: u64::MAX });
+        history.updates.push(UNKNOWN_UPDATE);
         self.raise_slowest_consumer_bound();
     }
 
