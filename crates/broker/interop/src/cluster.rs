@@ -138,20 +138,10 @@ impl Cluster {
             }
             (leaders.len() == 1).then(|| leaders[0])
         };
-        // The time for a refill grows with the stored data, so the limit applies to a lack of progress.
-        let mut left_before = u64::MAX;
-        loop {
-            let why = match wait_for("one leader and ready followers", READY_TIMEOUT, leader) {
-                Ok(leader) => return Ok(leader),
-                Err(why) => why,
-            };
+        wait_for("one leader and ready followers", READY_TIMEOUT, leader).map_err(|why| {
             let bodies: Vec<_> = self.nodes.iter().map(Node::ready_endpoint_body).collect();
-            let left = bodies.iter().flatten().filter_map(|body| messages_left_to_copy(body)).sum();
-            if left == 0 || left >= left_before {
-                return leader().ok_or_else(|| format!("{why}; /ready says {bodies:?}"));
-            }
-            left_before = left;
-        }
+            format!("{why}; /ready says {bodies:?}")
+        })
     }
 
     /// Waits until all nodes have applied the same entries, and returns the last one's index.
@@ -170,9 +160,4 @@ impl Cluster {
     pub fn endpoint(&self, node: usize) -> Endpoint {
         Endpoint { address: self.nodes[node].client_port.address(), ca: self.ca.clone() }
     }
-}
-
-/// The backlog that a refilling node states in the body of `/ready`.
-fn messages_left_to_copy(body: &str) -> Option<u64> {
-    body.split_once(" messages left to check or copy")?.0.rsplit(' ').next()?.parse().ok()
 }
