@@ -40,7 +40,7 @@ pub(crate) use store::{PartitionWithOffsets, StoresOffsets};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OffsetsReadiness {
     Ready,
-    /// They were lowered, imported or inherited, and must be stored before anything is appended.
+    /// They were lowered or imported, and must be stored before anything is appended.
     MustStore,
     Unreadable,
 }
@@ -246,15 +246,20 @@ impl OffsetsState {
         // The last offsets that a killed process wrote may not be durable yet.
         let is_known_durable = !matches!(loaded, LoadedOffsets::Stored(_));
         let is_retryable = !matches!(loaded, LoadedOffsets::NewerFormat(_));
+        let is_inherited = matches!(loaded, LoadedOffsets::Inherited(_));
+        if is_inherited && !self.file.has_unreadable_part {
+            // The file is damaged, so a crash would recover no offset.
+            self.lowest_durable_offset = None;
+        }
         let (entries, mut must_store) = match loaded {
             LoadedOffsets::Absent => {
                 self.lowest_durable_offset = None;
                 (Vec::new(), false)
             }
-            LoadedOffsets::Stored(entries) => (entries, self.lowering == Lowering::Begun),
-            LoadedOffsets::ImportedFromIggy(entries) | LoadedOffsets::Inherited(entries) => {
-                (entries, true)
+            LoadedOffsets::Stored(entries) | LoadedOffsets::Inherited(entries) => {
+                (entries, self.lowering == Lowering::Begun)
             }
+            LoadedOffsets::ImportedFromIggy(entries) => (entries, true),
             LoadedOffsets::Unreadable(error) | LoadedOffsets::NewerFormat(error) => {
                 self.read_failure =
                     Some(OffsetsReadFailure { error: Arc::new(error), is_retryable });
@@ -275,10 +280,11 @@ impl OffsetsState {
             must_store = true;
             self.lowering = self.lowering.max(Lowering::Needed);
         }
+        let needs_write = must_store || is_inherited;
         self.last_change_sequence =
-            self.last_durable_sequence + u64::from(must_store || !is_known_durable);
+            self.last_durable_sequence + u64::from(needs_write || !is_known_durable);
         self.last_written_sequence =
-            if must_store { self.last_durable_sequence } else { self.last_change_sequence };
+            if needs_write { self.last_durable_sequence } else { self.last_change_sequence };
         if must_store { OffsetsReadiness::MustStore } else { OffsetsReadiness::Ready }
     }
 

@@ -73,7 +73,9 @@ use crate::appender::requests::{PendingRequest, Waiter};
 use crate::batch::{Ack, AdmittedBatch, AppendResponder};
 use crate::condition::{Condition, Operation};
 use crate::config::{ACCEPT_LOSS, Location, LogConfig};
-use crate::consumers::{ConsumerOffsets, OffsetsLoad, RereadsOffsets, StoresOffsets, load_offsets};
+use crate::consumers::{
+    ConsumerOffsets, LoadedOffsets, OffsetsLoad, RereadsOffsets, StoresOffsets, load_offsets,
+};
 use crate::dir::PartitionDir;
 use crate::dir::manifest::ManifestBounds;
 use crate::error::{AppendError, CloseError, Fault, LogError, OpenError};
@@ -277,6 +279,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         if is_damaged {
             report.damage.push(OpenDamage::ConsumerOffsets);
         }
+        let is_lost = is_damaged && !matches!(offsets, LoadedOffsets::Inherited(_));
         let end = startup_offsets::offset_limit(initial.condition, initial.end_offset_after_replay);
         let (consumers, readiness) = ConsumerOffsets::new(offsets, file, listed, end);
         report.stored_groups = consumers.group_ids();
@@ -286,7 +289,7 @@ impl<P: Platform, A: AppendResponder> Partition<P, A> {
         let has_offsets_in_bucket = published.is_some_and(|copy| !copy.offsets.is_empty());
         let restore = startup_offsets::restore_action(OffsetFacts {
             has_file: listed.has_offsets_file,
-            is_file_damaged: is_damaged,
+            is_file_damaged: is_lost,
             has_incomplete_marker: listed.has_incomplete_offsets_marker,
             has_offsets_in_bucket,
             has_object_store: shared.tier().is_some(),

@@ -15,6 +15,7 @@ pub(super) fn offset_limit(condition: Condition, end_offset: u64) -> u64 {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct OffsetFacts {
     pub(super) has_file: bool,
+    /// Whether the file is damaged, and no earlier instance of the partition knew its offsets.
     pub(super) is_file_damaged: bool,
     /// Whether a marker shows that the file lacks offsets which were lost earlier.
     pub(super) has_incomplete_marker: bool,

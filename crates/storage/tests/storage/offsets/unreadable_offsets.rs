@@ -12,7 +12,7 @@ use super::{
 };
 use crate::common::*;
 use corelog_format::{SLOT_LEN, checksum};
-use corelog_storage::{ConsumerKey, Notice, Observer, OffsetError};
+use corelog_storage::{ConsumerKey, Notice, Observer, OffsetError, OpenDamage};
 
 fn append_and_get_error(log: &Log) -> Option<AppendError> {
     append(log, &batch(99, &[10]), Ack::Durable).get().expect("completed at once").err()
@@ -198,21 +198,44 @@ fn a_close_does_not_wait_for_offset_read_retries_and_observers_learn_of_failed_r
     });
 }
 
+/// Returns a poisoned log in which consumer 1 has stored 3 in the file's first slot, and 7 in the second.
+async fn poisoned_log_with_offset(sim: &Sim) -> Log {
+    let log = log_with_messages(sim, 10).await;
+    log.flush(Ack::Durable).await.unwrap();
+    for offset in [3, 7] {
+        log.store_offset(consumer(1), offset, Ack::Durable).await.unwrap();
+    }
+    sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
+    append(&log, &batch(10, &[10]), Ack::Durable);
+    log.flush(Ack::Durable).await.unwrap_err();
+    log
+}
+
+#[test]
+fn a_reopened_partition_replaces_a_damaged_offsets_file_once_the_disk_has_space() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let log = poisoned_log_with_offset(&sim).await;
+        for slot in [0, SLOT_LEN as u64] {
+            sim.disk().flip_bit(partition_file(OFFSETS_FILE), slot + 20, 1).unwrap();
+        }
+        let full = fail_all(&sim, errno::ENOSPC, IoOp::Write, OFFSETS_FILE);
+        let (log, report) = log.reopen().await.unwrap();
+        assert_eq!((report.read_only, report.damage), (false, vec![OpenDamage::ConsumerOffsets]));
+        assert_eq!(stored_offset(&log, consumer(1)), Some(7));
+        sim.disk().lift(full);
+        sim.clock().sleep(2 * RETRY_WAIT).await;
+    });
+    sim.disk().power_cut(1);
+    assert_eq!(offset_after_reopening(&sim, consumer(1)), Some(7));
+}
+
 #[test]
 fn a_reopened_partition_keeps_the_offsets_that_it_cannot_read_again() {
-    // The second store goes to the second slot.
     for unreadable_bytes in [0..8192, 4096..8192] {
         let sim = Sim::new(1);
         sim.run(async {
-            let log = log_with_messages(&sim, 10).await;
-            log.flush(Ack::Durable).await.unwrap();
-            for offset in [3, 7] {
-                log.store_offset(consumer(1), offset, Ack::Durable).await.unwrap();
-            }
-            sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
-            append(&log, &batch(10, &[10]), Ack::Durable);
-            log.flush(Ack::Durable).await.unwrap_err();
-
+            let log = poisoned_log_with_offset(&sim).await;
             let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(OFFSETS_FILE);
             sim.disk().inject(fault.over(unreadable_bytes.clone()).for_ever());
             let (log, report) = log.reopen().await.unwrap();
