@@ -265,7 +265,10 @@ impl Engine {
             };
             let mut oracle = part.oracle.borrow_mut();
             let first = oracle.batch_at(segment, position).map_or(segment, |batch| batch.start);
-            oracle.allow_unsynced_batch_loss_in(first..marks.appended());
+            for gap in file_damage::offsets_after_intact_batches(world, partition, marks.appended())
+            {
+                oracle.allow_unsynced_batch_loss_in(gap.start.max(first)..gap.end);
+            }
         }
         // An earlier attempt to open may have replaced the manifest without reporting that.
         if world.faults().may_lose_manifests {

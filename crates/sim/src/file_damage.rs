@@ -4,9 +4,12 @@
 //! reported to the oracle. Damage to a log, including lost and misdirected writes, is reported.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 
-use corelog_format::{FileKind, IndexEntry, Manifest, Mark, SLOT_LEN, parse_file_name};
+use corelog_format::{
+    FileKind, IndexEntry, Manifest, Mark, SLOT_LEN, UnverifiedBatch, parse_file_name,
+};
 use corelog_io::sim::Rng;
 use corelog_storage::MANIFEST_FILE;
 
@@ -39,6 +42,34 @@ pub(crate) fn segment_offsets_and_lengths(world: &World, partition: usize) -> Ve
     let logs = files_with_first_offsets(world, partition, FileKind::Log).into_iter();
     let len = |path: PathBuf| world.sim.disk().contents(path).map_or(0, |bytes| bytes.len());
     logs.map(|(first, path)| (first, len(path) as u64)).collect()
+}
+
+/// The position and the offset after the valid batches at the start of a segment.
+pub(crate) fn intact_end(world: &World, segment: u64, path: &Path) -> (u64, u64) {
+    let bytes = world.sim.disk().contents(path).unwrap_or_default();
+    let mut rest = &bytes[..];
+    let mut offset = segment;
+    while let Ok((batch, after)) = UnverifiedBatch::split_first(rest)
+        && let Ok(batch) = batch.verify()
+        && batch.first_offset() == offset
+    {
+        offset += u64::from(batch.header().message_count);
+        rest = after;
+    }
+    ((bytes.len() - rest.len()) as u64, offset)
+}
+
+/// The offsets of each segment from its first invalid batch on, in a log that ends at `end`.
+pub(crate) fn offsets_after_intact_batches(
+    world: &World,
+    partition: usize,
+    end: u64,
+) -> Vec<Range<u64>> {
+    let logs = files_with_first_offsets(world, partition, FileKind::Log);
+    let ends = logs.iter().skip(1).map(|(first, _)| *first).chain([end]);
+    let rest =
+        |((first, path), end): (&(u64, PathBuf), u64)| intact_end(world, *first, path).1..end;
+    logs.iter().zip(ends).map(rest).collect()
 }
 
 /// The first offset of the last segment that holds a batch. Every segment before it is sealed.

@@ -7,7 +7,7 @@ use corelog_io::IoOp;
 use corelog_storage::OpenReport;
 
 use crate::engine::partition_dir;
-use crate::file_damage::{files_with_first_offsets, segment_offsets_and_lengths};
+use crate::file_damage::{files_with_first_offsets, intact_end, segment_offsets_and_lengths};
 use crate::world::World;
 
 /// Call this after each crash and each failed open.
@@ -58,21 +58,10 @@ fn infer_torn_drains(world: &World, partition: usize) {
         if let Some((segment, path)) = sealed.iter().rfind(|(segment, _)| *segment <= offset)
             && oracle.known_batch_timestamps().contains(&time)
         {
-            let tear = intact_prefix_len(&disk.contents(path).unwrap_or_default());
+            let (tear, _) = intact_end(world, *segment, path);
             if oracle.batch_at(*segment, tear).is_some_and(|torn| torn.start >= offset) {
                 oracle.record_damage(*segment, tear..u64::MAX);
             }
         }
     }
-}
-
-/// The length of the valid batches at the start of `segment`.
-fn intact_prefix_len(segment: &[u8]) -> u64 {
-    let mut rest = segment;
-    while let Ok((batch, after)) = UnverifiedBatch::split_first(rest)
-        && batch.verify().is_ok()
-    {
-        rest = after;
-    }
-    (segment.len() - rest.len()) as u64
 }
