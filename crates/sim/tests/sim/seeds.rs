@@ -48,7 +48,7 @@ fn journal_simulations_pass_and_cover_every_required_rare_state() {
 
 #[test]
 fn replica_simulations_pass_and_cover_every_required_rare_state() {
-    assert_seeds_pass_and_cover_every_rare_state(Scenario::Replica, 0..64, 64);
+    assert_seeds_pass_and_cover_every_rare_state(Scenario::Replica, 0..640, 64);
 }
 
 #[test]
