@@ -81,11 +81,12 @@ pub(crate) fn merge_manifests_with_local_log(
     local: &LocalLog,
 ) -> Result<Vec<RemoteSegment>, u64> {
     let first = local.sealed.first().map_or(local.active_base, |first| first.base_offset);
+    // The first file may begin below the log's start: a trim may have moved the start since `local`
+    // was described, and recovery keeps a trimmed file that may hold retained messages.
+    let first = first.max(local_copy.start);
     if in_bucket.is_ended || in_bucket.start > first {
         return Err(first);
     }
-    // A trim may have moved the start since `local` was described.
-    let first = first.max(local_copy.start);
     let mut merged = union_of_manifests(in_bucket, local_copy);
     let is_known = |segment: &RemoteSegment| local_copy.holding(segment.base) == Some(segment);
     // Logs that agree on a batch agree on all earlier ones.

@@ -49,9 +49,10 @@ impl<P: Platform> Repairer<P> {
         }
         let began_us = clock.now_us();
         let extent = log.segment_extent(segment);
-        let offsets = extent.offsets.clone();
         let audit = boxed(log.audit_and_confirm_damage(IoClass::Repair, extent.clone())).await?;
         *read_duration = Duration::from_micros(clock.now_us().saturating_sub(began_us));
+        let missing_start = self.start_after_trimmed_file(segment, &audit);
+        let offsets = missing_start.unwrap_or(extent.offsets.start)..extent.offsets.end;
         let lost = audit.lost_offsets(offsets.clone()).min_by_key(|it| !log.is_unresolved_loss(it));
         let Some(lost) = lost else { return Ok(()) };
         let unaccepted =
@@ -91,8 +92,11 @@ impl<P: Platform> Repairer<P> {
             && log
                 .published_segment_containing(lost.start)
                 .is_none_or(|published| published.base == lost.start);
-        let (mut next, mut audit) =
-            if is_whole { (lost.start, SegmentAudit::default()) } else { (segment, audit) };
+        let (mut next, mut audit) = if is_whole || missing_start.is_some() {
+            (lost.start, SegmentAudit::default())
+        } else {
+            (segment, audit)
+        };
         let mut result = Ok(());
         while next < offsets.end {
             let unwanted = log.local_retention_cutoff_offset(u64::MAX);
@@ -123,6 +127,19 @@ impl<P: Platform> Repairer<P> {
             }
         }
         result
+    }
+
+    /// The log's start, if `segment` is a leftover of a trim. Recovery keeps one that has a damaged
+    /// end if the file at the start is missing. Only a replica's files may differ from the published
+    /// segments, so any other file ends where one of those begins.
+    fn start_after_trimmed_file(&self, segment: u64, audit: &SegmentAudit) -> Option<u64> {
+        let log = &self.log;
+        let start = log.writer_view.extent().start_offset;
+        let is_leftover = segment < start
+            && !log.shared.has_replicas()
+            && audit.runs.iter().all(|run| run.offsets.end <= start)
+            && log.published_segment_containing(start)?.base == start;
+        is_leftover.then_some(start)
     }
 
     /// The end of the published segment that holds `offset`, where a rebuilt file must end too, or

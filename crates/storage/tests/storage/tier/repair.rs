@@ -57,6 +57,30 @@ fn damaged_segments_are_served_and_repaired_whichever_manifests_are_lost() {
     }
 }
 
+/// Recovery cannot prove that the damaged file ends below the log's start, so it keeps the file.
+#[test]
+fn a_damaged_leftover_of_a_trim_before_a_missing_segment_stops_neither_uploads_nor_repairs() {
+    TestWorld::without_eviction().run(async |world| {
+        let (node, mut model) = world.start_with_published_segments().await;
+        let disk = world.sim.disk();
+        let leftover = disk.contents(log_file(0)).unwrap();
+        let first_retained = disk.contents(log_file(10)).unwrap();
+        node.log.trim(10).await.unwrap();
+        world.sleep_secs(2).await;
+        node.log.close().await.unwrap();
+        assert_eq!(world.bucket_manifest().start, 10);
+        disk.put(log_file(0), &leftover[..5_000]).unwrap();
+        disk.delete(log_file(10)).unwrap();
+
+        let node = world.start_node_and_wait(20).await;
+        world.append_segment(&node, &mut model, 5, 1_000).await;
+        assert_eq!((node.tier_stats().diverged_partitions, world.bucket_manifest().end()), (0, 40));
+        assert_eq!(poll_one(&node.log, From::First).await.next_offset, 11);
+        assert!(disk.contents(log_file(10)).ok() == Some(first_retained));
+        assert_eq!(node.shared.damaged_segments(), 0);
+    });
+}
+
 #[test]
 fn missing_files_are_rebuilt_as_they_were_published_even_if_the_manifest_copy_is_outdated() {
     TestWorld::without_eviction().run(async |world| {
