@@ -126,7 +126,10 @@ impl<P: Platform> LogFiles<P> {
         // would bring those files back.
         let missing =
             Some(remote.local_start_offset.get()).filter(|at| *at < segments.first_base_offset());
-        let bases = || missing.into_iter().chain(segments.first_offsets());
+        // A leftover of a trim may precede the file at the local start. It goes with the next eviction.
+        let first_retained = segments.segment_containing(remote.local_start_offset.get());
+        let retained = || segments.first_offsets().filter(|base| Some(*base) >= first_retained);
+        let bases = || missing.into_iter().chain(retained());
         let spans = || bases().zip(bases().skip(1));
         let bytes = |(base, end)| match segments.sealed_info(base) {
             Some(info) => info.bytes,

@@ -129,12 +129,12 @@ impl<P: Platform> Repairer<P> {
         result
     }
 
-    /// The log's start, if `segment` is a leftover of a trim. Recovery keeps one that has a damaged
+    /// The local start, if `segment` is a leftover of a trim. Recovery keeps one that has a damaged
     /// end if the file at the start is missing. Only a replica's files may differ from the published
     /// segments, so any other file ends where one of those begins.
     fn start_after_trimmed_file(&self, segment: u64, audit: &SegmentAudit) -> Option<u64> {
         let log = &self.log;
-        let start = log.writer_view.extent().start_offset;
+        let start = log.local_start_offset();
         let is_leftover = segment < start
             && !log.shared.has_replicas()
             && audit.runs.iter().all(|run| run.offsets.end <= start)

@@ -82,6 +82,31 @@ fn a_damaged_leftover_of_a_trim_before_a_missing_segment_stops_neither_uploads_n
 }
 
 #[test]
+fn a_damaged_leftover_of_a_trim_neither_brings_evicted_segments_back_nor_stops_eviction() {
+    let mut world = TestWorld::new();
+    // Two segments fit.
+    world.config.local_bytes = 25_000;
+    world.run(async |world| {
+        let (node, mut model) = world.start_with_segments(1, 5, 1_000).await;
+        let disk = world.sim.disk();
+        let leftover = disk.contents(log_file(0)).unwrap();
+        for _ in 0..3 {
+            world.append_segment(&node, &mut model, 5, 1_000).await;
+        }
+        node.log.trim(10).await.unwrap();
+        node.log.close().await.unwrap();
+        assert_eq!(segment_offsets(&world.sim), [20, 30, 40]);
+        disk.put(log_file(0), &leftover[..5_000]).unwrap();
+        disk.delete(log_file(20)).unwrap();
+
+        let node = world.start_node_and_wait(20).await;
+        assert_eq!(segment_offsets(&world.sim), [0, 20, 30, 40]);
+        world.append_segment(&node, &mut model, 5, 1_000).await;
+        assert_eq!(segment_offsets(&world.sim), [30, 40, 50]);
+    });
+}
+
+#[test]
 fn missing_files_are_rebuilt_as_they_were_published_even_if_the_manifest_copy_is_outdated() {
     TestWorld::without_eviction().run(async |world| {
         let model = world.create_closed_log_with_published_segments().await;
