@@ -45,8 +45,21 @@ pub(crate) struct PersistentJournalState {
     shard_count: Cell<usize>,
     /// The records that injected damage has destroyed.
     pub(crate) lost_records: RefCell<LostRecordsByJournal>,
+    /// The damaged journals whose removal only a failed directory sync has covered. A power cut may
+    /// bring them back, because a process that starts after the failure cannot know of it.
+    damaged_files_that_may_return: RefCell<BTreeSet<u32>>,
     /// The previous process's journal files are being removed and new ones created.
     pub(crate) is_replacing_old_files: Cell<bool>,
+}
+
+impl PersistentJournalState {
+    /// Forgets the damage of the journals that are gone for good, now that the directory entries in
+    /// `synced` are durable. The others may still be found damaged, but that excuses no further loss.
+    fn forget_replaced_damage(&self, synced: &BTreeSet<u32>) {
+        let mut may_return = self.damaged_files_that_may_return.borrow_mut();
+        may_return.retain(|number| !synced.contains(number));
+        self.lost_records.replace(may_return.iter().map(|number| (*number, Vec::new())).collect());
+    }
 }
 
 pub(crate) struct Journals {
@@ -272,17 +285,23 @@ impl Journals {
     ) -> Result<(), AdminOperationError> {
         let disk = world.platform().disk();
         let dir = Path::new(JOURNAL_DIR);
-        world.journal_state.journal_numbers_in_catalog.borrow_mut().clear();
+        let state = &world.journal_state;
+        state.journal_numbers_in_catalog.borrow_mut().clear();
         disk.create_dir(dir).await.map_err(io_failure)?;
         if let Err(error) = disk.sync_dir(Path::new("/")).await {
             let _ = disk.remove_dir(dir).await;
             return Err(io_failure(error));
         }
-        for number in journal_numbers_on_disk(world) {
-            disk.remove(&journal_path(number)).await.map_err(io_failure)?;
+        let old_numbers = journal_numbers_on_disk(world);
+        for number in &old_numbers {
+            disk.remove(&journal_path(*number)).await.map_err(io_failure)?;
         }
-        disk.sync_dir(dir).await.map_err(io_failure)?;
-        world.journal_state.lost_records.take();
+        if let Err(error) = disk.sync_dir(dir).await {
+            let damaged = state.lost_records.borrow().keys().copied().collect();
+            state.damaged_files_that_may_return.replace(damaged);
+            return Err(io_failure(error));
+        }
+        state.forget_replaced_damage(&old_numbers);
         let (Some(bytes), Some(direct)) = (self.setup.journal_bytes, &self.shardless_journal)
         else {
             return Ok(());
@@ -298,8 +317,10 @@ impl Journals {
                 _ => world.retry_while_busy(create).await?,
             }
         }
-        world.journal_state.journal_numbers_in_catalog.replace(self.journal_numbers().collect());
-        world.journal_state.shard_count.set(self.setup.shards);
+        let new_numbers = self.journal_numbers().collect();
+        state.forget_replaced_damage(&new_numbers);
+        state.journal_numbers_in_catalog.replace(new_numbers);
+        state.shard_count.set(self.setup.shards);
         direct.start();
         if self.setup.is_journal_automatic {
             direct.automate(|| {});
