@@ -11,7 +11,7 @@ use bytes::Bytes;
 use corelog_format::tier::{
     MANIFEST_COPY_FILE, Owner, PublishedManifest, RemoteManifest, generation_of_key, manifest_key,
 };
-use corelog_format::{FileKind, SLOT_LEN, TieredManifest, parse_file_name};
+use corelog_format::{FileKind, PartitionManifest, SLOT_LEN, TieredManifest, parse_file_name};
 use corelog_io::sim::{Event, Rng, SimStore, StoreFault, StoreOp};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Snapshot, TierConfig, TierError, claim_published_manifest, take_over};
@@ -228,14 +228,14 @@ impl World {
         });
     }
 
-    fn local_manifest(&self, node_state: &ExpectedNodeState) -> Option<TieredManifest> {
+    fn local_manifest(&self, node_state: &ExpectedNodeState) -> Option<PartitionManifest> {
         let bytes = self.sim.disk().contents(format!("{}/manifest", node_state.dir())).ok()?;
         let (a, b) = bytes.split_at_checked(SLOT_LEN)?;
-        Some(TieredManifest::pick(a, b).ok()??.0)
+        Some(PartitionManifest::pick(a, b).ok()??.0)
     }
 
     pub(super) fn first_local_offset(&self, node_state: &ExpectedNodeState) -> u64 {
-        self.local_manifest(node_state).map_or(0, |manifest| manifest.local.first_offset)
+        self.local_manifest(node_state).map_or(0, |manifest| manifest.tiered.local.first_offset)
     }
 
     pub(super) fn count_objects_not_in_manifest(&self) -> usize {
@@ -260,9 +260,8 @@ impl World {
             path.starts_with(ledger.dir()) && path.to_string_lossy().contains("repair")
         };
         self.record_coverage_if(disk.files().iter().any(is_repair), Probe::CrashInRepair);
-        let Some(TieredManifest { local, log_start }) = self.local_manifest(&ledger) else {
-            return Ok(());
-        };
+        let Some(manifest) = self.local_manifest(&ledger) else { return Ok(()) };
+        let TieredManifest { local, log_start } = manifest.tiered;
         let files = disk.files().into_iter().filter(|path| path.starts_with(ledger.dir()));
         let mut bases = files.filter_map(|path| parse_file_name(path.file_name()?.to_str()?));
         bases
@@ -274,7 +273,10 @@ impl World {
             let known = RemoteManifest::decode(&copy, INCARNATION).map_or(0, |copy| copy.end());
             self.record_coverage_if(known < local.first_offset, Probe::ManifestCopyOutdated);
             let published = self.published_manifest.borrow().end();
-            if published < local.first_offset {
+            // After the local manifest was rebuilt, the log may adopt the bucket's lower start. Only
+            // the visible start then records an exact trim.
+            let trimmed = manifest.visible_start.min(ledger.highest_exact_start.get());
+            if published.max(trimmed) < local.first_offset {
                 return Err(format!(
                     "evicted up to {}, published up to {published}",
                     local.first_offset
