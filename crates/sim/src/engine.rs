@@ -257,14 +257,15 @@ impl Engine {
         unreported_recovery::infer_effects(world, partition, report, marks.appended());
         let part = &world.partitions[partition];
         // After damage, recovery truncates nothing, so a torn write in a later segment stays as a gap.
-        for damage in &report.damage {
-            let (OpenDamage::Corrupt { segment, position, .. }
-            | OpenDamage::Unreadable { segment, position }) = *damage
-            else {
-                continue;
-            };
+        let start_of_damage = |damage: &OpenDamage| match *damage {
+            OpenDamage::Corrupt { segment, position, .. }
+            | OpenDamage::Unreadable { segment, position } => Some(
+                part.oracle.borrow().batch_at(segment, position).map_or(segment, |it| it.start),
+            ),
+            _ => None,
+        };
+        if let Some(first) = report.damage.iter().filter_map(start_of_damage).min() {
             let mut oracle = part.oracle.borrow_mut();
-            let first = oracle.batch_at(segment, position).map_or(segment, |batch| batch.start);
             for gap in file_damage::offsets_after_intact_batches(world, partition, marks.appended())
             {
                 oracle.allow_unsynced_batch_loss_in(gap.start.max(first)..gap.end);
