@@ -246,17 +246,19 @@ impl OffsetsState {
         // The last offsets that a killed process wrote may not be durable yet.
         let is_known_durable = !matches!(loaded, LoadedOffsets::Stored(_));
         let is_retryable = !matches!(loaded, LoadedOffsets::NewerFormat(_));
-        let is_inherited = matches!(loaded, LoadedOffsets::Inherited(_));
-        if is_inherited && !self.file.has_unreadable_part {
-            // The file is damaged, so a crash would recover no offset.
-            self.lowest_durable_offset = None;
-        }
+        let mut needs_write = false;
         let (entries, mut must_store) = match loaded {
             LoadedOffsets::Absent => {
                 self.lowest_durable_offset = None;
                 (Vec::new(), false)
             }
-            LoadedOffsets::Stored(entries) | LoadedOffsets::Inherited(entries) => {
+            LoadedOffsets::Stored(entries) => (entries, self.lowering == Lowering::Begun),
+            LoadedOffsets::Inherited(entries) => {
+                if !self.file.has_unreadable_part {
+                    // The file is damaged, so a crash would recover no offset.
+                    self.lowest_durable_offset = None;
+                }
+                needs_write = true;
                 (entries, self.lowering == Lowering::Begun)
             }
             LoadedOffsets::ImportedFromIggy(entries) => (entries, true),
@@ -280,7 +282,7 @@ impl OffsetsState {
             must_store = true;
             self.lowering = self.lowering.max(Lowering::Needed);
         }
-        let needs_write = must_store || is_inherited;
+        needs_write |= must_store;
         self.last_change_sequence =
             self.last_durable_sequence + u64::from(needs_write || !is_known_durable);
         self.last_written_sequence =

@@ -1,5 +1,7 @@
 //! Regression tests for interleavings of truncations, trims and rolls that the simulator found.
 
+use corelog_format::names::TRUNCATE_INTENT_FILE;
+
 use super::holes::extend_with_missing_offsets;
 use super::*;
 
@@ -69,7 +71,7 @@ fn a_truncation_whose_first_directory_sync_fails_is_never_reported_as_an_altered
                 let (log, _) = open_replica(&sim).await;
                 let plan = log.plan_cut(Cut::Truncate(0)).await.unwrap();
                 sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir));
-                fail_all(&sim, errno::EIO, IoOp::Remove, "cut.tmp");
+                fail_all(&sim, errno::EIO, IoOp::Remove, TRUNCATE_INTENT_FILE);
                 log.cut(plan).await.map(drop).unwrap_err();
             });
             sim.disk().lift_all();

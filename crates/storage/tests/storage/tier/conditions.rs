@@ -498,6 +498,25 @@ fn unreadable_consumer_offsets_that_prove_damaged_are_restored_from_the_bucket()
 }
 
 #[test]
+fn the_buckets_consumer_offsets_do_not_undo_a_rewind_in_a_reopen_with_a_damaged_file() {
+    TestWorld::new().run(async |world| {
+        let log = world.start_with_evicted_segments(3).await.0.log;
+        log.store_offset(consumer(1), 15, Ack::Durable).await.unwrap();
+        world.sleep_secs(70).await;
+        world.start_store_outage(Duration::ZERO);
+        log.store_offset(consumer(1), 5, Ack::Durable).await.unwrap();
+        let disk = world.sim.disk();
+        disk.inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
+        world.run_operation(&log, Operation::Append).await.unwrap_err();
+        disk.put(partition_file("consumer_offsets"), &[7; 8192]).unwrap();
+        let log = log.reopen().await.unwrap().0;
+        world.clear_store_faults();
+        world.sleep_secs(70).await;
+        assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(5));
+    });
+}
+
+#[test]
 fn a_retention_pass_names_the_reason_for_which_a_condition_makes_it_wait() {
     use RetentionWait::{BucketDiffers, BucketUnread, NotOwner, OffsetsUnknown};
     for (condition, wait) in [
