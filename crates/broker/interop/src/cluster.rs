@@ -8,6 +8,9 @@ use crate::{CertificateFiles, Endpoint, Node, Transport, wait_for};
 
 /// The longest that healthy nodes may take to elect a leader and catch up.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The messages that a refill must copy within `READY_TIMEOUT`. Over the fault campaign's throttled
+/// links, a node copies about four times as many.
+const REFILLED_MESSAGES_MIN: u64 = 40_000;
 
 /// A line of `cluster status`.
 #[derive(Debug)]
@@ -138,10 +141,20 @@ impl Cluster {
             }
             (leaders.len() == 1).then(|| leaders[0])
         };
-        wait_for("one leader and ready followers", READY_TIMEOUT, leader).map_err(|why| {
+        // The time for a refill grows with the stored data, so each further wait must copy enough of it.
+        let mut left_before = u64::MAX;
+        loop {
+            let why = match wait_for("one leader and ready followers", READY_TIMEOUT, leader) {
+                Ok(leader) => return Ok(leader),
+                Err(why) => why,
+            };
             let bodies: Vec<_> = self.nodes.iter().map(Node::ready_endpoint_body).collect();
-            format!("{why}; /ready says {bodies:?}")
-        })
+            let left = bodies.iter().flatten().filter_map(|body| messages_left_to_copy(body)).sum();
+            if left == 0 || left > left_before.saturating_sub(REFILLED_MESSAGES_MIN) {
+                return leader().ok_or_else(|| format!("{why}; /ready says {bodies:?}"));
+            }
+            left_before = left;
+        }
     }
 
     /// Waits until all nodes have applied the same entries, and returns the last one's index.
@@ -160,4 +173,9 @@ impl Cluster {
     pub fn endpoint(&self, node: usize) -> Endpoint {
         Endpoint { address: self.nodes[node].client_port.address(), ca: self.ca.clone() }
     }
+}
+
+/// The backlog that a refilling node states in the body of `/ready`.
+fn messages_left_to_copy(body: &str) -> Option<u64> {
+    body.split_once(" messages left to check or copy")?.0.rsplit(' ').next()?.parse().ok()
 }
