@@ -122,9 +122,14 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), IoError> {
     let source = (parent_or_current_dir(from) != parent_or_current_dir(to))
         .then(|| open(from))
         .transpose()?;
+    let kind = fs::symlink_metadata(from).map_or(EntryKind::File, |found| EntryKind::of(&found));
     proven::rename(from, to).map_err(to_io_error(IoOp::Rename, from))?;
     let synced = target.sync().and_then(|()| source.map_or(Ok(()), |source| source.sync()));
-    synced.inspect_err(|_| drop(proven::rename(to, from)))
+    if synced.is_err() && proven::rename(to, from).is_err() {
+        // `from` is gone, but a power cut may bring it back.
+        unsynced_paths().insert(from.to_owned(), kind);
+    }
+    synced
 }
 
 /// Removes a file, a link or an empty directory. Returns whether it existed.
@@ -161,6 +166,8 @@ fn remove_matching_dyn(dir: &Path, matches: &dyn Fn(&str) -> bool) -> Result<(),
             EntryKind::Directory => proven::remove_dir_all(path),
         };
         ignore_missing(result).map_err(to_io_error(IoOp::Remove, path))?;
+        // If a later removal fails, this one is left without a sync.
+        unsynced_paths().insert(path.clone(), kind);
         removed.push((path.as_path(), kind));
     }
     directory.sync_and_update_unsynced_paths(&removed)
@@ -180,6 +187,10 @@ enum EntryKind {
 }
 
 impl EntryKind {
+    fn of(metadata: &fs::Metadata) -> Self {
+        if metadata.is_dir() { EntryKind::Directory } else { EntryKind::File }
+    }
+
     fn remove(self, path: &Path) -> io::Result<()> {
         match self {
             EntryKind::File => proven::remove_file(path),
@@ -188,7 +199,7 @@ impl EntryKind {
     }
 }
 
-/// Locks the set of paths whose last change was followed by a failed directory sync. The set is
+/// Locks the set of paths whose last change has no successful directory sync. The set is
 /// process-wide, because reopening an engine does not make those changes durable.
 fn unsynced_paths() -> MutexGuard<'static, BTreeMap<PathBuf, EntryKind>> {
     static PATHS: Mutex<BTreeMap<PathBuf, EntryKind>> = Mutex::new(BTreeMap::new());
@@ -277,7 +288,7 @@ fn create_entry_and_sync(
 /// cover.
 fn find_or_recreate_entry_to_remove(path: &Path) -> Result<Option<EntryKind>, IoError> {
     match fs::symlink_metadata(path) {
-        Ok(found) => Ok(Some(if found.is_dir() { EntryKind::Directory } else { EntryKind::File })),
+        Ok(found) => Ok(Some(EntryKind::of(&found))),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let Some(kind) = unsynced_paths().get(path).copied() else { return Ok(None) };
             let created = match kind {

@@ -9,11 +9,18 @@ use super::*;
 thread_local! {
     /// The number of this thread's directory syncs that succeed before one fails.
     static SYNCS_LEFT: Cell<Option<u32>> = const { Cell::new(None) };
+    /// Runs just before the failure.
+    static BEFORE_FAILURE: Cell<Option<Box<dyn FnOnce()>>> = const { Cell::new(None) };
 }
 
 pub(super) fn inject_sync_failure_if_due() -> io::Result<()> {
     match SYNCS_LEFT.replace(SYNCS_LEFT.get().and_then(|left| left.checked_sub(1))) {
-        Some(0) => Err(io::Error::from_raw_os_error(libc::EIO)),
+        Some(0) => {
+            if let Some(action) = BEFORE_FAILURE.take() {
+                action();
+            }
+            Err(io::Error::from_raw_os_error(libc::EIO))
+        }
         _ => Ok(()),
     }
 }
@@ -78,4 +85,27 @@ fn a_rename_is_undone_if_syncing_the_source_or_target_directory_fails() {
     }
     rename(&from, &to).unwrap();
     assert_eq!(fs::read(to).unwrap(), b"data");
+}
+
+#[test]
+fn the_source_of_a_rename_that_cannot_be_undone_is_removed_again() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    fs::write(dir.join("old"), b"data").unwrap();
+    let target = dir.join("new");
+    BEFORE_FAILURE.set(Some(Box::new(|| fs::remove_file(target).unwrap())));
+    run_with_failing_sync(0, || rename(&dir.join("old"), &dir.join("new")));
+    assert!(operation_modifies_dir(dir, || remove_matching(dir, |name| name == "old")));
+}
+
+#[test]
+fn a_removal_is_repeated_if_the_failure_of_the_next_one_prevented_its_sync() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    fs::write(dir.join("old"), b"data").unwrap();
+    // This entry comes last, and its name is too long to be removed.
+    unsynced_paths().insert(dir.join("x".repeat(300)), EntryKind::File);
+    assert_eq!(remove_matching(dir, |_| true).unwrap_err().op, IoOp::Remove);
+    assert!(!dir.join("old").exists());
+    assert!(operation_modifies_dir(dir, || remove_matching(dir, |name| name == "old")));
 }
