@@ -261,6 +261,7 @@ pub(crate) fn is_partition_dir_lost(dir: &Path) -> bool {
         | PartitionDirEntry::OffsetsLowering
         | PartitionDirEntry::TruncateIntent
         | PartitionDirEntry::SegmentCopyIntent
+        | PartitionDirEntry::EmptySegmentIntent
         | PartitionDirEntry::Temporary
         | PartitionDirEntry::Quarantine
         | PartitionDirEntry::IggyOffsets

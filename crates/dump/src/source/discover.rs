@@ -376,6 +376,7 @@ impl Discovery {
                 | PartitionDirEntry::AcceptLoss
                 | PartitionDirEntry::TruncateIntent
                 | PartitionDirEntry::SegmentCopyIntent
+                | PartitionDirEntry::EmptySegmentIntent
                 | PartitionDirEntry::Temporary
                 | PartitionDirEntry::Quarantine
                 | PartitionDirEntry::IggyOffsets
@@ -456,6 +457,7 @@ fn has_partition_files(dir: &Path) -> Result<bool, Failure> {
             | PartitionDirEntry::OffsetsLowering
             | PartitionDirEntry::TruncateIntent
             | PartitionDirEntry::SegmentCopyIntent
+            | PartitionDirEntry::EmptySegmentIntent
             | PartitionDirEntry::Quarantine
             | PartitionDirEntry::IggyOffsets
             | PartitionDirEntry::IggyMetadata => true,

@@ -330,6 +330,7 @@ fn remove_partition_files_in_place(dir: &Path) -> Result<(), IoError> {
         | PartitionDirEntry::AcceptLoss
         | PartitionDirEntry::TruncateIntent
         | PartitionDirEntry::SegmentCopyIntent
+        | PartitionDirEntry::EmptySegmentIntent
         | PartitionDirEntry::Temporary
         | PartitionDirEntry::Quarantine
         | PartitionDirEntry::IggyOffsets

@@ -29,6 +29,9 @@ pub const LOWERING_OFFSETS_FILE: &str = "consumer_offsets.lowering";
 pub const TRUNCATE_INTENT_FILE: &str = "cut.tmp";
 /// Records that the last segment is being replaced by a copy.
 pub const SEGMENT_COPY_INTENT_FILE: &str = "unlink.tmp";
+/// Records that the name of an empty last segment may not be durable. Older releases take it for a
+/// temporary file.
+pub const EMPTY_SEGMENT_INTENT_FILE: &str = "empty.record.tmp";
 /// The copy of a segment while it is being written.
 pub const SEGMENT_COPY_FILE: &str = "segment.tmp";
 /// The kept messages of the batch that a truncation splits, until they become a segment.
@@ -108,6 +111,8 @@ pub enum PartitionDirEntry {
     TruncateIntent,
     /// [`SEGMENT_COPY_INTENT_FILE`].
     SegmentCopyIntent,
+    /// [`EMPTY_SEGMENT_INTENT_FILE`].
+    EmptySegmentIntent,
     /// An unfinished file that startup removes, once it has completed any pending truncation.
     Temporary,
     /// [`QUARANTINE_DIR`].
@@ -138,6 +143,7 @@ impl PartitionDirEntry {
             ACCEPT_LOSS => Self::AcceptLoss,
             TRUNCATE_INTENT_FILE => Self::TruncateIntent,
             SEGMENT_COPY_INTENT_FILE => Self::SegmentCopyIntent,
+            EMPTY_SEGMENT_INTENT_FILE => Self::EmptySegmentIntent,
             SEGMENT_COPY_FILE
             | KEPT_MESSAGES_FILE
             | REPAIR_TEMPORARY_FILE

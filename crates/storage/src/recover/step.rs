@@ -18,6 +18,9 @@ use crate::dir::manifest::ManifestBounds;
 pub(super) const TRUNCATE_INTENT_FILE: &str = names::TRUNCATE_INTENT_FILE;
 /// Like `TRUNCATE_INTENT_FILE`, but also covers the replacement of the last segment by a copy.
 pub(super) const SEGMENT_COPY_INTENT_FILE: &str = names::SEGMENT_COPY_INTENT_FILE;
+/// This intent file covers the name of an empty last segment, at which the mark may already point.
+/// Unlike the other two, it allows no truncation.
+pub(super) const EMPTY_SEGMENT_INTENT_FILE: &str = names::EMPTY_SEGMENT_INTENT_FILE;
 /// The temporary name of a segment's replacement while it is being written.
 pub(super) const SEGMENT_COPY_FILE: &str = names::SEGMENT_COPY_FILE;
 

@@ -8,7 +8,7 @@ use corelog_format::{SegmentNote, segment_file_name};
 
 use super::{DiskWritability, RecoveryContext};
 use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
-use crate::recover::step::RecoveryStep;
+use crate::recover::step::{EMPTY_SEGMENT_INTENT_FILE, RecoveryStep};
 use crate::recover::survey::DirSurvey;
 use crate::recover::{OpenDamage, OpenReport};
 
@@ -112,7 +112,14 @@ pub(in crate::recover) fn plan_directory_preparation(
     if let Some(bounds) =
         bounds_with_mark_after_uploaded_segments(survey).filter(|_| !context.is_replica)
     {
-        steps.extend(survey.empty_last_segment.map(RecoveryStep::RecreateSegment));
+        if let Some(last) = survey.empty_last_segment {
+            if survey.may_have_mark_in(last) {
+                // The plan for the tail removes it.
+                steps.push(RecoveryStep::CreateEmptyFile(EMPTY_SEGMENT_INTENT_FILE.to_owned()));
+                survey.has_empty_segment_intent_file = true;
+            }
+            steps.push(RecoveryStep::RecreateSegment(last));
+        }
         steps.extend([
             RecoveryStep::CloseActiveSegment,
             RecoveryStep::SyncDirectory,

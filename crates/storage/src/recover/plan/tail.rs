@@ -10,7 +10,7 @@ use crate::recover::decision_table::{
     DataAfterStop, DurabilityProof, RecoveryAction, StopPosition, TailFacts, WalkStopReason,
     find_rule,
 };
-use crate::recover::step::{RecoveryStep, TRUNCATE_INTENT_FILE};
+use crate::recover::step::{EMPTY_SEGMENT_INTENT_FILE, RecoveryStep, TRUNCATE_INTENT_FILE};
 use crate::recover::survey::DirSurvey;
 use crate::recover::survey::batch_search::LaterSegmentFile;
 use crate::recover::survey::torn::{BYTES_LEFT_BY_FIRST_TRUNCATION_STEP, SECTOR_BYTES};
@@ -109,6 +109,9 @@ pub(in crate::recover) fn plan_tail_recovery(
         RecoveryAction::Keep | RecoveryAction::Truncate => plan.plan_log_end_at_walk_stop(),
         RecoveryAction::Create => unreachable!("a new log is not walked"),
     };
+    if has_space {
+        plan.enclose_name_changes_in_intent();
+    }
     if walked.has_non_crash_damage && !has_space {
         // Without a quarantined copy, nothing else would show that acknowledged batches may be
         // missing from the log. The altered bytes stay in place, so they are reported as damage.
@@ -222,7 +225,7 @@ impl TailPlanner<'_> {
                 (!survey.has_truncate_or_copy_intent_file)
                     .then(|| RecoveryStep::Remove(TRUNCATE_INTENT_FILE.to_owned())),
             );
-        } else if end.position == 0 && mark.is_none_or(|mark| mark.segment < end.segment) {
+        } else if end.position == 0 && !survey.is_segment_name_durable(end.segment) {
             self.steps.push(RecoveryStep::RecreateSegment(end.segment));
         } else if len != end.position {
             self.plan_truncation(len);
@@ -415,6 +418,29 @@ impl TailPlanner<'_> {
                 });
             let len = if is_preallocated { batches.positions.end } else { batches.file_len };
             self.steps.push(RecoveryStep::RewriteInPlace(batches.clone(), len));
+        }
+    }
+
+    /// Keeps an intent file while the name of a segment changes that the mark may already point at.
+    /// After an interruption, that mark would otherwise pass for proof that the name is durable.
+    fn enclose_name_changes_in_intent(&mut self) {
+        let has_intent = self.survey.has_empty_segment_intent_file;
+        let needs_intent = |step: &RecoveryStep| match step {
+            RecoveryStep::RecreateSegment(segment)
+            | RecoveryStep::CreateSegment(segment)
+            | RecoveryStep::QuarantineSegment { segment, .. } => {
+                has_intent || self.survey.may_have_mark_in(*segment)
+            }
+            _ => false,
+        };
+        let name = || EMPTY_SEGMENT_INTENT_FILE.to_owned();
+        let first = self.steps.iter().position(needs_intent);
+        if let Some((first, last)) = first.zip(self.steps.iter().rposition(needs_intent)) {
+            self.steps.insert(last + 1, RecoveryStep::Remove(name()));
+            self.steps.insert(first, RecoveryStep::CreateEmptyFile(name()));
+        } else if has_intent {
+            let after_evidence = self.steps.partition_point(RecoveryStep::saves_damage_evidence);
+            self.steps.insert(after_evidence, RecoveryStep::RemoveLeftovers(vec![name()]));
         }
     }
 

@@ -86,6 +86,8 @@ pub(super) struct DirSurvey {
     /// is set only for a copy.
     pub(super) has_truncate_or_copy_intent_file: bool,
     pub(super) has_copy_intent_file: bool,
+    /// Whether a recovery was interrupted while it created, replaced or removed a segment.
+    pub(super) has_empty_segment_intent_file: bool,
     /// Whether nothing was ever stored in this directory. Also true after an interrupted creation.
     pub(super) is_new_partition: bool,
 }
@@ -210,6 +212,7 @@ impl DirSurvey {
             PartitionDirEntry::SegmentCopyIntent => {
                 (self.has_truncate_or_copy_intent_file, self.has_copy_intent_file) = (true, true)
             }
+            PartitionDirEntry::EmptySegmentIntent => self.has_empty_segment_intent_file = true,
             PartitionDirEntry::Temporary => self.temporary_files.push(name.to_owned()),
             PartitionDirEntry::AcceptLoss
             | PartitionDirEntry::IggyMetadata
@@ -299,6 +302,20 @@ impl DirSurvey {
 
     pub(super) fn durable_mark(&self) -> Option<Mark> {
         self.bounds.map(|bounds| bounds.durable_mark)
+    }
+
+    /// Whether a later recovery may find the mark in `segment`. A slot that could not be read this
+    /// time may hold any mark.
+    pub(super) fn may_have_mark_in(&self, segment: u64) -> bool {
+        self.is_manifest_damaged
+            || self.manifest_may_be_unsynced
+            || self.durable_mark().is_some_and(|mark| mark.segment == segment)
+    }
+
+    /// Whether the directory entry of the empty last `segment` is proven to be durable.
+    pub(super) fn is_segment_name_durable(&self, segment: u64) -> bool {
+        self.durable_mark().is_some_and(|mark| mark.segment >= segment)
+            && !self.has_empty_segment_intent_file
     }
 
     /// The number of bytes that are known to be synced in a segment at or after the mark, or `None`

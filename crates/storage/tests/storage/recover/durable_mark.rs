@@ -2,8 +2,9 @@
 //! data, and lags by at most a second or 64 MiB. A seal advances it, and a close moves it to the
 //! end of the log.
 
+use super::recovery_fixtures::{StartupMode, build_partition_directory};
 use crate::common::*;
-use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot, checksum};
+use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot, checksum, names};
 use corelog_storage::{MANIFEST_FILE, OpenDamage, OpenError};
 
 /// Decodes a manifest file. Returns the current manifest and the slot that holds it.
@@ -172,6 +173,58 @@ fn an_unreadable_manifest_slot_counts_as_damaged_and_is_rewritten() {
             assert_eq!((report.row, log.watermarks().appended()), ("whole", 4));
         });
     }
+}
+
+/// The mark points at an empty segment. An open that cannot read the manifest changes that
+/// segment's name, and is interrupted. The next open reads the mark.
+fn assert_durable_after_interrupted_open_without_manifest(kind: &str) {
+    let failing_syncs = [None, Some(1), Some(2)];
+    for (failing_sync, seed) in
+        failing_syncs.into_iter().flat_map(|it| (0..8).map(move |n| (it, n)))
+    {
+        for step in 1.. {
+            let sim = Sim::new(seed);
+            let disk = sim.disk();
+            if let StartupMode::WithFault(fault) = build_partition_directory(&sim, kind) {
+                disk.inject(fault);
+            }
+            fail_all(&sim, errno::EIO, IoOp::Read, MANIFEST_FILE);
+            if let Some(nth) = failing_sync {
+                disk.inject(Fault::fail(errno::EIO).of(IoOp::SyncDir).from_nth(nth));
+            }
+            let open_log = || try_open(sim.platform(), LogConfig::default());
+            let is_done = run_until_operation(&sim, step, open_log()).is_some();
+            disk.process_kill(seed);
+            disk.lift_all();
+            let end = sim.run(async {
+                let (log, _) = open_log().await.unwrap();
+                append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
+                log.watermarks().durable()
+            });
+            assert!(!disk.exists(partition_file(names::EMPTY_SEGMENT_INTENT_FILE)));
+            disk.power_cut(seed);
+            let (log, _) = sim.run(open_log()).unwrap();
+            assert_eq!(log.watermarks().durable(), end, "{failing_sync:?}, {step}, seed {seed}");
+            if is_done {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn appends_are_durable_after_an_interrupted_replacement_of_the_marks_segment() {
+    assert_durable_after_interrupted_open_without_manifest("rolled, never created");
+}
+
+#[test]
+fn appends_are_durable_after_an_interrupted_removal_of_the_marks_segment() {
+    assert_durable_after_interrupted_open_without_manifest("rolled, never created, unreadable");
+}
+
+#[test]
+fn appends_are_durable_after_an_interrupted_creation_of_the_marks_segment() {
+    assert_durable_after_interrupted_open_without_manifest("flipped, never created");
 }
 
 #[test]

@@ -285,6 +285,14 @@ fn interrupted_recovery_converges_when_finishing_a_trim_or_a_segment_replacement
 }
 
 #[test]
+fn interrupted_recovery_converges_when_the_name_of_the_last_segment_may_not_be_durable() {
+    assert_recovery_converges(&[
+        "unmarked, empty.record.tmp",
+        "rolled, never created, empty.record.tmp",
+    ]);
+}
+
+#[test]
 fn interrupted_recovery_converges_when_reconciling_with_the_bucket_manifest() {
     assert_recovery_converges(&["bucket ahead", "unmarked, first missing, first published"]);
 }

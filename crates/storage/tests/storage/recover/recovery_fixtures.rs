@@ -113,7 +113,7 @@ pub(super) fn build_partition_directory(sim: &Sim, kind: &str) -> StartupMode {
                 &disk.contents(log_file(0)).unwrap(),
             ),
             "first missing" => disk.delete(log_file(0)).unwrap(),
-            "cut.tmp" | "unlink.tmp" => write_file(sim, change, &[]),
+            "cut.tmp" | "unlink.tmp" | "empty.record.tmp" => write_file(sim, change, &[]),
             "bucket ahead" => write_bucket_manifest_copy(sim, 2, &[(2, 6), (6, 9)]),
             "first published" => write_bucket_manifest_copy(sim, 0, &[(0, 2)]),
             "linked" => startup = StartupMode::WithHardLinkedSegment(2),
